@@ -45,6 +45,7 @@ pub(super) fn broker(id: u32) -> BrokerEntry {
         state: BrokerState::Active,
         draining: false,
         rolled_back: false,
+        same_versions: false,
     }
 }
 

@@ -137,6 +137,8 @@ pub(crate) fn register(image: &Image, registration: &Registration, version: u64,
         state: BrokerState::Fenced,
         draining: known.is_some_and(|known| known.draining && !is_anew),
         rolled_back: same_volume.is_some_and(|known| known.rolled_back || !keeps),
+        same_versions: same_volume
+            .is_some_and(|known| known.was_never_upgraded() && known.versions == registration.versions),
     };
     let mut ops = vec![Op::SetBroker { id, entry }];
     let alone = BTreeSet::from([id]);
@@ -278,6 +280,16 @@ mod tests {
             zone: None,
             versions: (1, 1),
             sealed: None,
+        }
+    }
+
+    #[test]
+    fn a_restart_is_no_upgrade_and_makes_none_forgotten() {
+        let mut image = fixture::image(1);
+        for (boot, newest, never_upgraded) in [(2, 1, true), (3, 1, true), (4, 2, false), (5, 2, false)] {
+            let wish = Registration { versions: (1, newest), ..registration(1, fixture::storage(1), boot) };
+            image = done(&image, &register(&image, &wish, boot, Rules::default()));
+            assert_eq!(image.brokers[&b(1)].was_never_upgraded(), never_upgraded, "start {boot}");
         }
     }
 

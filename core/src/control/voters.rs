@@ -34,8 +34,8 @@ pub(crate) fn restore(
 }
 
 /// Returns the operation that raises the feature level as far as somebody `needs` it and every broker reads it, once all of them
-/// have been there for a while: until then an upgrade may be going on. A volume that has known one process only was never
-/// upgraded, and it is enough that it is `here`. Brokers that are gone and hold nothing are not waited for: they are refused if they
+/// have been there for a while: until then an upgrade may be going on. Of one that was never
+/// upgraded it is enough that it is `here`. Brokers that are gone and hold nothing are not waited for: they are refused if they
 /// come back.
 pub(crate) fn raise_level(
     image: &Image,
@@ -50,7 +50,7 @@ pub(crate) fn raise_level(
         .filter(|(id, _)| image.is_alive(**id) || image.voters.contains_key(id) || holds(id));
     let mut level = newest.min(needed);
     for (id, entry) in counts {
-        if !(ready.contains(id) || (entry.boot <= 1 && here.contains(id))) {
+        if !(ready.contains(id) || (entry.was_never_upgraded() && here.contains(id))) {
             return None;
         }
         level = level.min(entry.versions.1);

@@ -474,6 +474,7 @@ mod tests {
             state,
             draining: false,
             rolled_back: false,
+            same_versions: false,
         };
         Image {
             cluster_id: ClusterId(Uuid::nil()),

@@ -33,9 +33,18 @@ pub struct BrokerEntry {
     /// Its volume was found to be an older copy of itself. It has forgotten promises, so it never votes again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rolled_back: bool,
+    /// It was restarted, and every process on its volume read the same feature levels. Older controllers drop this, which only
+    /// makes the level rise later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub same_versions: bool,
 }
 
 impl BrokerEntry {
+    /// Whether its volume is known to have seen no upgrade, so that none can be rolled back.
+    pub fn was_never_upgraded(&self) -> bool {
+        self.boot <= 1 || self.same_versions
+    }
+
     /// Returns the start of its process.
     pub fn start(&self) -> Start {
         Start { boot: self.boot, run_id: self.run_id }

@@ -532,6 +532,7 @@ fn register(image: &mut Image, id: u32, run: RunId, volume: u128) {
         zone: None,
         versions: (1, 1),
         rolled_back: false,
+        same_versions: false,
         sealed: None,
         state: BrokerState::Active,
         draining: false,
