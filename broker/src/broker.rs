@@ -55,8 +55,10 @@ pub(crate) struct Lag {
     pub(crate) topic: TopicName,
     /// How many.
     pub(crate) records: u64,
-    /// Of them, and of former ones, what workers took one by one.
-    pub(crate) open: OpenRecords,
+    /// Of them, and of former ones, what workers took one by one; `None` if the group reads in order.
+    pub(crate) open: Option<OpenRecords>,
+    /// Age of the oldest record that workers have not finished, if it is known.
+    pub(crate) oldest_seconds: Option<u64>,
 }
 
 pub(crate) struct Inner {

@@ -2,11 +2,12 @@
 //! coordinates it.
 
 use crate::broker::{Broker, Lag};
-use crate::metrics::{GroupLabel, StateLabel};
+use crate::http::App;
+use crate::http::work::age::{Ages, ages};
+use crate::metrics::{CauseLabel, GroupLabel, StateLabel};
 use pubsub_core::control::image::Image;
-use pubsub_core::group::coordinator::Places;
-use pubsub_core::group::work::OpenRecords;
-use pubsub_core::ids::{TopicId, TopicPartition};
+use pubsub_core::group::coordinator::{Places, Standing};
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::wire::internal::PartitionEnds;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,18 +24,29 @@ const SHOWN_MAX: usize = 1_000;
 /// # Errors
 /// None; what nobody says in time is left out until the next look.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
+    let app = App::new(broker.clone());
     loop {
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),
             () = tokio::time::sleep(LOOK_EVERY) => {}
         }
         let coordinated = broker.inner.groups.places().await;
-        let places = coordinated.values().flat_map(|groups| groups.values()).flat_map(|places| places.keys());
-        let ends = broker.inner.ends.of(places.copied().collect()).await;
+        let places: Vec<_> = coordinated.values().flat_map(|groups| groups.values()).flatten().collect();
+        let ends = broker.inner.ends.of(places.iter().map(|(at, _)| **at).collect()).await;
+        let oldest = places
+            .iter()
+            .filter_map(|(at, standing)| Some((**at, unfinished(standing, ends.get(at)?)?)))
+            .collect();
+        let ages = ages(&app, oldest).await;
         let image = broker.image();
-        let found = image.map(|image| lags(&image, &coordinated, &ends)).unwrap_or_default();
+        let found = image.map(|image| lags(&image, &coordinated, &ends, &ages)).unwrap_or_default();
         *broker.inner.lags.lock().expect("no holder of this lock panics") = found;
     }
+}
+
+/// Returns the first record that workers have not finished, if there is one.
+fn unfinished(standing: &Standing, ends: &PartitionEnds) -> Option<Offset> {
+    standing.oldest.map(|oldest| oldest.max(ends.log_start)).filter(|oldest| *oldest < ends.high_watermark)
 }
 
 /// Returns the largest lags, of partitions whose ends are known.
@@ -42,23 +54,29 @@ fn lags(
     image: &Image,
     coordinated: &BTreeMap<u32, Places>,
     ends: &BTreeMap<TopicPartition, PartitionEnds>,
+    ages: &Ages,
 ) -> Vec<Lag> {
     let mut lags = Vec::new();
     for (no, groups) in coordinated {
         for (group, places) in groups {
-            let mut topics = BTreeMap::<TopicId, (u64, OpenRecords)>::new();
-            for (at, standing) in places {
-                let (records, open) = topics.entry(at.topic).or_default();
-                *records += ends.get(at).map_or(0, |ends| ends.lag(standing.finished));
-                *open += standing.open;
+            let places: Vec<_> = places.iter().collect();
+            for of_topic in places.chunk_by(|(one, _), (next, _)| one.topic == next.topic) {
+                let known = of_topic.iter().find(|(at, _)| ends.contains_key(at));
+                let Some(entry) = known.and_then(|(at, _)| image.topics.get(&at.topic)) else { continue };
+                let (group, topic) = (group.clone(), entry.name.clone());
+                let mut lag = Lag {
+                    coordinated_in: *no,
+                    group,
+                    topic,
+                    records: 0,
+                    open: None,
+                    oldest_seconds: Some(0),
+                };
+                for (at, standing) in of_topic {
+                    add(&mut lag, standing, ends.get(at), ages);
+                }
+                lags.push(lag);
             }
-            let known = |at: &TopicPartition| ends.contains_key(at);
-            let named = topics.into_iter().filter_map(|(id, (records, open))| {
-                let any = places.keys().any(|at| at.topic == id && known(at));
-                let topic = image.topics.get(&id).filter(|_| any)?.name.clone();
-                Some(Lag { coordinated_in: *no, group: group.clone(), topic, records, open })
-            });
-            lags.extend(named);
         }
     }
     lags.sort_by_key(|lag| std::cmp::Reverse(lag.records));
@@ -66,10 +84,25 @@ fn lags(
     lags
 }
 
+/// Adds one partition to the lag in its topic.
+fn add(lag: &mut Lag, standing: &Standing, ends: Option<&PartitionEnds>, ages: &Ages) {
+    lag.records += ends.map_or(0, |ends| ends.lag(standing.finished));
+    if standing.oldest.is_none() {
+        return;
+    }
+    *lag.open.get_or_insert_default() += standing.open;
+    let age = ends.and_then(|ends| match unfinished(standing, ends) {
+        Some(oldest) => ages.get(&(ends.partition, oldest)).copied(),
+        None => Some(0),
+    });
+    lag.oldest_seconds = lag.oldest_seconds.zip(age).map(|(so_far, age)| so_far.max(age));
+}
+
 /// Shows what was found last, without those groups that another broker coordinates by now.
 pub(crate) fn show(broker: &Broker) {
     let (metrics, coordinated) = (&broker.inner.metrics, broker.inner.groups.coordinated());
     metrics.group_lag.clear();
+    metrics.group_oldest.clear();
     metrics.group_open.clear();
     for family in [&metrics.group_dead_letters, &metrics.group_expired] {
         family.clear();
@@ -81,15 +114,17 @@ pub(crate) fn show(broker: &Broker) {
         let label = GroupLabel { group: group.clone(), topic: topic.clone() };
         let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
         metrics.group_lag.get_or_create(&label).set(signed(lag.records));
-        if open == OpenRecords::default() {
-            continue;
+        let Some(open) = open else { continue };
+        if let Some(seconds) = lag.oldest_seconds {
+            metrics.group_oldest.get_or_create(&label).set(signed(seconds));
         }
         let with = |state| StateLabel { group: group.clone(), topic: topic.clone(), state };
         for (state, count) in [("out", open.out), ("waiting", open.waiting), ("dying", open.dying)] {
             metrics.group_open.get_or_create(&with(state)).set(signed(count));
         }
         for (cause, count) in [("failed", open.failed), ("silent", open.silent)] {
-            metrics.group_redeliveries.get_or_create(&with(cause)).inner().store(count, Ordering::Relaxed);
+            let label = CauseLabel { group: group.clone(), topic: topic.clone(), cause };
+            metrics.group_redeliveries.get_or_create(&label).inner().store(count, Ordering::Relaxed);
         }
         metrics.group_dead_letters.get_or_create(&label).inner().store(open.dead, Ordering::Relaxed);
         metrics.group_expired.get_or_create(&label).inner().store(open.expired, Ordering::Relaxed);

@@ -34,12 +34,20 @@ pub(crate) struct GroupLabel {
     pub(crate) topic: String,
 }
 
-/// Three labels: a group, a topic whose single records it takes, and the state or fate of some of them.
+/// Three labels: a group, a topic whose single records it takes, and the state of some of them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct StateLabel {
     pub(crate) group: String,
     pub(crate) topic: String,
     pub(crate) state: &'static str,
+}
+
+/// Three labels: a group, a topic whose single records it takes, and why some of them came again.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct CauseLabel {
+    pub(crate) group: String,
+    pub(crate) topic: String,
+    pub(crate) cause: &'static str,
 }
 
 /// What a broker counts as it goes; what can be read from its state is added when metrics are asked for.
@@ -69,7 +77,8 @@ pub(crate) struct Metrics {
     pub(crate) isr_size: Family<PartitionLabel, Gauge>,
     pub(crate) group_lag: Family<GroupLabel, Gauge>,
     pub(crate) group_open: Family<StateLabel, Gauge>,
-    pub(crate) group_redeliveries: Family<StateLabel, Counter>,
+    pub(crate) group_redeliveries: Family<CauseLabel, Counter>,
+    pub(crate) group_oldest: Family<GroupLabel, Gauge>,
     pub(crate) group_dead_letters: Family<GroupLabel, Counter>,
     pub(crate) group_expired: Family<GroupLabel, Counter>,
     pub(crate) store_free_bytes: Gauge,
@@ -107,6 +116,7 @@ impl Metrics {
             isr_size: Family::default(),
             group_lag: Family::default(),
             group_open: Family::default(),
+            group_oldest: Family::default(),
             group_redeliveries: Family::default(),
             group_dead_letters: Family::default(),
             group_expired: Family::default(),
@@ -215,6 +225,11 @@ impl Metrics {
             "redeliveries",
             "Records handed out again because they had failed, or because their worker fell silent",
             self.group_redeliveries.clone(),
+        );
+        registry.register(
+            "oldest_unfinished_seconds",
+            "Age of the oldest record that workers have not finished",
+            self.group_oldest.clone(),
         );
         registry.register("dead_letters", "Records that were set aside", self.group_dead_letters.clone());
         registry.register(

@@ -21,7 +21,6 @@ mod config;
 mod failed;
 mod renewal;
 mod run;
-mod taken;
 
 pub use config::WorkConfig;
 pub use failed::Failed;
@@ -109,7 +108,7 @@ impl Worker {
     /// # Cancel safety
     /// Records that come too late for this are given back, or come again when their time is up.
     pub async fn take(&self, records_max: u32, verdicts: &Verdicts) -> Result<Taken, CallError> {
-        taken::read(&self.take_within(self.config.wait, records_max, verdicts).await?)
+        self.take_within(self.config.wait, records_max, verdicts).await?.json()
     }
 
     async fn take_within(
@@ -184,6 +183,6 @@ impl Worker {
         stop: impl Future<Output = T>,
         handler: impl Fn(TakenRecord) -> F,
     ) -> Result<(), CallError> {
-        Run::begin(self).await?.until(stop, handler).await
+        Run::new(self).until(stop, handler).await
     }
 }

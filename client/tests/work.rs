@@ -4,7 +4,7 @@
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::post;
 use axum::{Json, Router};
 use pubsub_client::Client;
 use pubsub_client::retry::RetryPolicy;
@@ -73,11 +73,8 @@ impl Queue {
     }
 
     async fn client(&self) -> Client {
-        let router = Router::new()
-            .route("/take", post(take))
-            .route("/ack", post(ack))
-            .route("/groups/g", get(group))
-            .with_state(self.clone());
+        let router =
+            Router::new().route("/take", post(take)).route("/ack", post(ack)).with_state(self.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move { axum::serve(listener, router).await });
@@ -116,7 +113,8 @@ async fn take(State(queue): State<Queue>, Json(body): Json<Value>) -> Response {
             })
         })
         .collect();
-    Json(json!({"topic": "t", "records": records, "waiting_for": waiting_for, "replica_id": 1}))
+    let ack_wait_ms = queue.ack_wait_ms.unwrap_or(30_000);
+    Json(json!({"topic": "t", "records": records, "ack_wait_ms": ack_wait_ms, "waiting_for": waiting_for, "replica_id": 1}))
         .into_response()
 }
 
@@ -124,18 +122,6 @@ async fn ack(State(queue): State<Queue>, Json(body): Json<Value>) -> Json<Value>
     queue.acks.lock().unwrap().push(body);
     queue.asked.notify_waiters();
     Json(json!({"topic": "t", "group_id": "g", "acked": 1, "replica_id": 1}))
-}
-
-async fn group(State(queue): State<Queue>) -> Response {
-    let Some(ack_wait_ms) = queue.ack_wait_ms else {
-        let problem = Problem::new(ErrorCode::GroupNotFound, "no group g");
-        return (StatusCode::NOT_FOUND, Json(problem)).into_response();
-    };
-    let work = json!({
-        "topic": "t", "max_attempts": 3, "ack_wait_ms": ack_wait_ms, "dead_letter_topic": "t.dead", "ordered": true,
-        "from": "earliest", "waiting_workers": 0, "out": 0, "retries": 0, "dying": 0, "expired": 0,
-    });
-    Json(json!({"group_id": "g", "members": [], "partitions": [], "work": [work]})).into_response()
 }
 
 fn until_empty() -> WorkConfig {

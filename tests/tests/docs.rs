@@ -19,13 +19,11 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 const DOCUMENT_DEADLINE: Duration = Duration::from_secs(120);
 /// Member of a shown object, and element of a shown list, that stands for any further ones.
 const MORE: &str = "…";
-/// Streams never end: they are cut off after some seconds. Any other answer must come, and be one of success; the topic for dead
-/// letters is made a moment after the first one died.
+/// Streams never end: they are cut off after some seconds. Any other answer must come, and be one of success.
 const PRELUDE: &str = r#"set -euo pipefail
 curl() {
     case " $* " in
     *" -N "*) command curl -sS --fail-with-body --max-time 3 "$@" || [ $? = 28 ] ;;
-    *.dead/*) command curl -sS --fail-with-body --max-time 60 --retry 20 --retry-delay 1 --retry-all-errors "$@" ;;
     *) command curl -sS --fail-with-body --max-time 60 "$@" ;;
     esac
     echo

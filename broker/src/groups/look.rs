@@ -54,13 +54,12 @@ pub(crate) async fn found_here(replicas: &ReplicasHandle, store: &Store, look: &
             let seen = view.borrow_and_update();
             (seen.role == Role::Leader).then_some((seen.log_start, seen.high_watermark))?
         };
-        let Some(from) = look.from else {
-            return Some(Found { log_start, next: end, more: false, records: vec![] });
-        };
-        let from = from.max(log_start);
+        let from = look.from.max(log_start);
         if from < end {
             let limits = (WORK_LOOK_BYTES, Form::Plain);
             let batches = store.read_as(look.place, from, end, limits).await.ok()?;
+            // What retention deleted meanwhile must not pass for what the filter left out.
+            let log_start = view.borrow().log_start;
             return Some(Found { log_start, ..wanted(&batches, from, end, look) });
         }
         let changed = tokio::time::timeout_at(until, view.changed()).await;
@@ -131,7 +130,7 @@ mod tests {
         let batch = builder.build(10, LeaderEpoch(1), 0).unwrap();
         let place = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: 0 };
         let group = "mailers".try_into().unwrap();
-        let look = Look { place, from: Some(10), wait_ms: 0, group, filter };
+        let look = Look { place, from: 10, wait_ms: 0, group, filter };
         let found = wanted(&[batch], 10, 16, &look);
         assert_eq!((found.next, found.more), (16, false));
         found.records.into_iter().map(|(offset, _)| offset).collect()

@@ -21,14 +21,14 @@ use axum::extract::State;
 use axum::response::Response;
 use change::{Ended, answer, change};
 use pubsub_core::control::image::Image;
-use pubsub_core::control::{Command, Outcome};
+use pubsub_core::control::{Command, Outcome, QUEUES_LEVEL};
 use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::limits::{
     PARTITIONS_MAX, PUBLISH_TIMEOUT_MS_DEFAULT, REPLICATION_FACTOR_MAX, REQUEST_TIMEOUT_MS_MAX,
 };
 use pubsub_core::record::TOPIC_COMPRESSION_LEVEL;
 use pubsub_core::wire::admin::{AlterTopicRequest, TopicDescription, TopicSettings};
-use pubsub_core::wire::error::{FieldError, Problem};
+use pubsub_core::wire::error::{ErrorCode, FieldError, Problem};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -174,6 +174,19 @@ impl App {
             let soon = deadline.min(Instant::now() + LEVEL_WAIT);
             self.image_where(soon, |image| image.feature_level >= level).await;
         }
+    }
+
+    /// Has the cluster keep the state of workers and delayed records, which older brokers would lose.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` while it can't.
+    pub(crate) async fn allow_queues(&self) -> ApiResult<()> {
+        self.await_level(QUEUES_LEVEL, Instant::now() + LEVEL_WAIT).await;
+        if self.broker.reaches(QUEUES_LEVEL) {
+            return Ok(());
+        }
+        let detail = "work queues and delays can be used for the first time once all brokers are running, upgraded ones for ten minutes";
+        Err(ApiError::new(ErrorCode::Unsupported, detail))
     }
 
     async fn await_compression(&self, settings: &TopicSettings, deadline: Instant) {

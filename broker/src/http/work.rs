@@ -1,5 +1,6 @@
 //! `POST /take` and `POST /ack`: workers of a group that take single records, and say what became of them.
 
+pub(crate) mod age;
 pub(crate) mod dead;
 mod given;
 pub(crate) mod settings;
@@ -15,8 +16,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header};
-use pubsub_core::control::QUEUES_LEVEL;
-use pubsub_core::group::work::{Receipt, Take, Verdicts, WorkRequest, Worked};
+use pubsub_core::group::work::{Receipt, Take, Verdicts, WaitingFor, WorkRequest, Worked};
 use pubsub_core::group::{GroupReply, GroupRequest};
 use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{
@@ -32,6 +32,8 @@ use tokio::time::Instant;
 const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 /// How long the group's coordinator may be away before a worker is told.
 const COORDINATOR_WAIT: Duration = Duration::from_secs(4);
+/// Pause before a worker asks again whose records could not be read.
+const UNREAD_PAUSE: Duration = Duration::from_millis(200);
 
 /// Takes records that no other worker of the group has, and says what became of former ones.
 #[utoipa::path(
@@ -99,7 +101,7 @@ pub(crate) async fn ack(State(app): State<App>, call: Call) -> ApiResult<Json<Ac
     let topic = app.topic(&request.topic, whole.forwarded()).await?;
     app.allow_work(&topic).await?;
     let said = verdicts.count();
-    let worked = app.work(&topic, (&request.group_id, None), verdicts, None).await?;
+    let worked = app.work(&topic, &request.group_id, verdicts, None).await.map_err(unsure)?;
     let acked = said - worked.refused.len();
     if !worked.refused.is_empty() {
         let count = worked.refused.len();
@@ -112,6 +114,11 @@ pub(crate) async fn ack(State(app): State<App>, call: Call) -> ApiResult<Json<Ac
     }
     let (topic, group_id) = (topic.name.to_string(), request.group_id.to_string());
     Ok(Json(Acked { topic, group_id, acked, replica_id: app.id }))
+}
+
+/// A coordinator that fell silent may have kept what it was told of records: only saying it again is harmless.
+fn unsure(error: ApiError) -> ApiError {
+    if error.0.status == 503 { error.perhaps_done() } else { error }
 }
 
 fn within(name: &str, number: Option<u64>, (least, most): (u64, u64)) -> ApiResult<Option<u64>> {
@@ -157,46 +164,33 @@ fn verdicts(all: [Vec<String>; 5], reason: Option<String>, delay_ms: Option<u64>
 }
 
 impl App {
-    /// Has the cluster keep the state of workers, which older brokers would lose.
+    /// Refuses topics, and clusters, that can have no workers.
     async fn allow_work(&self, topic: &Topic) -> ApiResult<()> {
         if topic.name.is_internal() {
             let detail = format!("topic {} is internal to the brokers", topic.name);
             return Err(ApiError::new(ErrorCode::Unsupported, detail));
         }
-        if self.broker.reaches(QUEUES_LEVEL) {
-            return Ok(());
-        }
-        self.await_level(QUEUES_LEVEL, Instant::now() + COORDINATOR_WAIT).await;
-        if self.broker.reaches(QUEUES_LEVEL) {
-            return Ok(());
-        }
-        let detail = "not all brokers are known to keep single records for workers yet: this works ten minutes after the last one was upgraded or restarted";
-        Err(ApiError::new(ErrorCode::Unsupported, detail))
+        self.allow_queues().await
     }
 
     /// Tells the group's coordinator what became of records, and takes others.
     async fn work(
         &self,
         topic: &Topic,
-        (group, consumer): (&GroupId, Option<&ConsumerId>),
+        group: &GroupId,
         verdicts: Verdicts,
         take: Option<Take>,
     ) -> ApiResult<Worked> {
         let wait = take.map_or(Duration::ZERO, |take| Duration::from_millis(take.wait_ms));
         let request = WorkRequest {
             group: group.clone(),
-            consumer: consumer.cloned(),
             topic: topic.id,
             partitions: topic.partitions(),
             verdicts,
             take,
         };
         let until = Instant::now() + wait + COORDINATOR_WAIT;
-        let said = request.verdicts.count() > 0;
-        // A coordinator that fell silent may have kept what it was told: only saying it again is harmless.
-        let unsure =
-            |error: ApiError| if said && error.0.status == 503 { error.perhaps_done() } else { error };
-        match self.group(GroupRequest::Work(request), until).await.map_err(unsure)? {
+        match self.group(GroupRequest::Work(request), until).await? {
             GroupReply::Worked(worked) => Ok(worked),
             _ => Err(unexpected_reply()),
         }
@@ -216,16 +210,15 @@ struct Taking {
 
 impl Taking {
     async fn run(self, verdicts: Verdicts, answer: oneshot::Sender<ApiResult<Response>>) {
-        let worked = match self.wait(verdicts, &answer).await {
-            Ok(worked) => worked,
+        let said = verdicts.count() > 0;
+        let (worked, given) = match self.wait(verdicts, &answer).await {
+            Ok(found) => found,
             // Who went away needs no answer.
-            Err(error) => return drop(answer.send(Err(error))),
+            Err(error) => return drop(answer.send(Err(if said { unsure(error) } else { error }))),
         };
         let receipts = worked.taken.iter().map(|(receipt, _)| *receipt).collect::<Vec<_>>();
-        let (given, others) = given::read(&self, &worked.taken).await;
-        if others.count() > 0 {
-            self.say(others).await;
-        }
+        let consumer = self.consumer.as_ref().map(ConsumerId::as_str);
+        tracing::debug!(group = %self.group, topic = %self.topic.name, consumer, ?receipts, "records were taken");
         let body = given::answer(&self.topic.name, self.app.id, &given, &worked);
         let json = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if answer.send(Ok(([json], body).into_response())).is_err() && !receipts.is_empty() {
@@ -233,30 +226,41 @@ impl Taking {
         }
     }
 
-    /// Asks the coordinator until there is something, or time is up.
+    /// Asks the coordinator until there is something, or time is up. Returns its word, and the records as JSON.
     async fn wait(
         &self,
         mut verdicts: Verdicts,
         answer: &oneshot::Sender<ApiResult<Response>>,
-    ) -> ApiResult<Worked> {
+    ) -> ApiResult<(Worked, Vec<u8>)> {
         let mut refused = Vec::new();
         loop {
             let left = self.deadline.saturating_duration_since(Instant::now());
             let wait_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).min(WORK_WAIT_MS_MAX);
             let take = Some(Take { records_max: self.records_max, wait_ms });
-            let of = (&self.group, self.consumer.as_ref());
-            let mut worked = self.app.work(&self.topic, of, std::mem::take(&mut verdicts), take).await?;
+            let mut worked =
+                self.app.work(&self.topic, &self.group, std::mem::take(&mut verdicts), take).await?;
             refused.append(&mut worked.refused);
-            let over = Instant::now() >= self.deadline || self.app.broker.is_stopping() || answer.is_closed();
-            if over || !worked.taken.is_empty() {
-                return Ok(Worked { refused, ..worked });
+            let (given, others) = given::read(self, &worked.taken).await;
+            let unread = !others.back.is_empty();
+            if others.count() > 0 {
+                self.say(others).await;
+            }
+            if !given.is_empty() {
+                return Ok((Worked { refused, ..worked }, given));
+            }
+            if Instant::now() >= self.deadline || self.app.broker.is_stopping() || answer.is_closed() {
+                let waiting_for = worked.waiting_for.or(Some(WaitingFor::Unknown));
+                return Ok((Worked { taken: vec![], refused, waiting_for, ..worked }, given));
+            }
+            if unread {
+                tokio::time::sleep(UNREAD_PAUSE).await;
             }
         }
     }
 
     /// Tells the coordinator what happened to records on their way. If that fails, they come again when their time is up.
     async fn say(&self, verdicts: Verdicts) {
-        if let Err(error) = self.app.work(&self.topic, (&self.group, None), verdicts, None).await {
+        if let Err(error) = self.app.work(&self.topic, &self.group, verdicts, None).await {
             tracing::debug!(group = %self.group, topic = %self.topic.name, %error, "records could not be given back");
         }
     }

@@ -19,7 +19,7 @@ pub struct WorkConfig {
     pub work_max: Duration,
     /// Ends after so many calls of the handler.
     pub calls_max: Option<u64>,
-    /// Ends once nothing is left: no new record, and none that is to be tried again.
+    /// Ends once nothing is left: no new record, none with another worker, and none that is to be tried again.
     pub until_empty: bool,
 }
 

@@ -1,25 +1,22 @@
 //! A worker at work: as many loops as records may be worked on at a time, each with one request a record.
 
 use super::renewal::Renewal;
-use super::{Failed, Taken, TakenRecord, Verdicts, Worker, taken};
-use crate::admin::Admin;
+use super::{Failed, Taken, TakenRecord, Verdicts, Worker};
 use crate::transport::CallError;
 use futures::future::join_all;
-use pubsub_core::group::work::{Settings, WaitingFor};
+use pubsub_core::group::work::WaitingFor;
 use pubsub_core::wire::error::ErrorCode;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How often the group's settings are looked at: whoever shortens the time for a record does so now and then.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
 /// Pause after an outage that outlasted all tries of a request.
 const PAUSE: Duration = Duration::from_secs(1);
 /// A request for records that began this recently is not given up when the worker stops: records may be on their way.
 const ON_THE_WAY: Duration = Duration::from_millis(500);
-/// Longest wait for a record by a worker that ends when there is none.
-const LAST_WAIT: Duration = Duration::from_secs(1);
+/// Longest wait for a record by a worker that ends when there is none, or has not heard from a broker yet.
+const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
 /// What the loops share.
 #[derive(Debug)]
@@ -27,22 +24,20 @@ pub(super) struct Run<'a> {
     worker: &'a Worker,
     /// Whether no further record is to be begun.
     ending: watch::Sender<bool>,
-    ack_wait_ms: AtomicU64,
+    /// Whether a broker has answered. Until then silence is more likely a wrong address than an outage.
+    answered: AtomicBool,
     /// How many calls of the handler are left.
     calls: AtomicU64,
 }
 
 impl<'a> Run<'a> {
-    /// Finds out how long the group's workers may be silent. An address without a broker is noticed here.
-    pub(super) async fn begin(worker: &'a Worker) -> Result<Self, CallError> {
-        let run = Self {
+    pub(super) fn new(worker: &'a Worker) -> Self {
+        Self {
             worker,
             ending: watch::Sender::new(false),
-            ack_wait_ms: AtomicU64::new(Settings::default().ack_wait_ms),
+            answered: AtomicBool::new(false),
             calls: AtomicU64::new(worker.config.calls_max.unwrap_or(u64::MAX)),
-        };
-        run.look().await?;
-        Ok(run)
+        }
     }
 
     /// Works until `stop` completes, or the loops end by themselves.
@@ -57,34 +52,12 @@ impl<'a> Run<'a> {
             self.ending.send_replace(true);
             std::future::pending().await
         };
-        let followed = async {
-            loop {
-                tokio::time::sleep(LOOK_EVERY).await;
-                // What was known before is the best guess then.
-                let _ = self.look().await;
-            }
-        };
         tokio::select! {
             // In this order: a handler that has it stopped, and then lets others have their turn, is the last to begin.
             biased;
             () = stopped => Ok(()),
-            () = followed => Ok(()),
             outcomes = loops => outcomes.into_iter().collect(),
         }
-    }
-
-    /// Looks at the group's settings. One that does not exist yet, or may not be looked at, is taken to have the usual ones.
-    async fn look(&self) -> Result<(), CallError> {
-        let admin = Admin::new(self.worker.transport.clone());
-        let group = match admin.group(self.worker.group.as_str()).await {
-            Ok(group) => group,
-            Err(CallError::Refused { .. } | CallError::Malformed { .. }) => return Ok(()),
-            Err(error) => return Err(error),
-        };
-        if let Some(work) = group.work.iter().find(|work| work.topic == self.worker.config.topic) {
-            self.ack_wait_ms.store(work.ack_wait_ms, Ordering::Relaxed);
-        }
-        Ok(())
     }
 
     /// One loop: takes a record, has it handled, and says what became of it when it takes the next.
@@ -100,7 +73,7 @@ impl<'a> Run<'a> {
             let taken = self.next(&verdicts).await;
             let taken = match taken {
                 Some(Ok(taken)) => taken,
-                Some(Err(error)) if passes(&error) => {
+                Some(Err(error)) if passes(&error) && self.answered.load(Ordering::Relaxed) => {
                     self.free_call();
                     tracing::warn!(topic = %self.worker.config.topic, %error, "no record could be taken");
                     self.pause().await;
@@ -109,6 +82,7 @@ impl<'a> Run<'a> {
                 Some(Err(error)) => break Err(error),
                 None => break Ok(()),
             };
+            self.answered.store(true, Ordering::Relaxed);
             self.tell_refused(&taken.refused);
             verdicts = Verdicts::default();
             let Some(record) = taken.records.into_iter().next() else {
@@ -118,7 +92,7 @@ impl<'a> Run<'a> {
                 }
                 continue;
             };
-            verdicts = self.handle(record, handler).await;
+            verdicts = self.handle(record, Duration::from_millis(taken.ack_wait_ms), handler).await;
         };
         if outcome.is_err() {
             self.ending.send_replace(true);
@@ -140,14 +114,15 @@ impl<'a> Run<'a> {
     /// Takes a record; `None` if the worker is to end before there is one.
     async fn next(&self, verdicts: &Verdicts) -> Option<Result<Taken, CallError>> {
         let config = &self.worker.config;
-        let wait = if config.until_empty { config.wait.min(LAST_WAIT) } else { config.wait };
+        let is_brief = config.until_empty || !self.answered.load(Ordering::Relaxed);
+        let wait = if is_brief { config.wait.min(BRIEF_WAIT) } else { config.wait };
         let asked_at = Instant::now();
         let answer = tokio::select! {
             biased;
             answer = self.worker.take_within(wait, 1, verdicts) => answer,
             () = self.ended_since(asked_at) => return None,
         };
-        let taken = answer.and_then(|answer| Ok((taken::read(&answer)?, answer.broker)));
+        let taken = answer.and_then(|answer| Ok((answer.json::<Taken>()?, answer.broker)));
         Some(match taken {
             Ok((taken, broker)) => {
                 if taken.records.is_empty() && asked_at.elapsed() < wait / 2 && !*self.ending.borrow() {
@@ -182,14 +157,14 @@ impl<'a> Run<'a> {
     async fn handle<F: Future<Output = Result<(), Failed>>>(
         &self,
         record: TakenRecord,
+        ack_wait: Duration,
         handler: &impl Fn(TakenRecord) -> F,
     ) -> Verdicts {
         let receipt = record.receipt.clone();
         if *self.ending.borrow() {
             return Verdicts { back: vec![receipt], ..Verdicts::default() };
         }
-        let every = Duration::from_millis(self.ack_wait_ms.load(Ordering::Relaxed)) / 3;
-        let _renewal = Renewal::begin(self.worker, &receipt, every);
+        let _renewal = Renewal::begin(self.worker, &receipt, ack_wait / 3);
         match handler(record).await {
             Ok(()) => Verdicts { done: vec![receipt], ..Verdicts::default() },
             Err(failed) => failed.verdict(receipt),

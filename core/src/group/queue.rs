@@ -26,7 +26,17 @@ struct Open {
     key: Option<u64>,
     /// Whether a worker fell silent over it: it may be what stops workers, and comes alone.
     alone: bool,
+    /// Whether it was given back, so that it comes again without having failed.
+    untried: bool,
+    /// How long its worker was told that it may be silent, ms; it renews by that, whatever is set since.
+    granted_ms: u64,
     state: State,
+}
+
+impl Open {
+    fn new(delivery: u64, attempt: u32, state: State) -> Self {
+        Self { delivery, attempt, key: None, alone: false, untried: false, granted_ms: 0, state }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,7 +82,7 @@ pub(super) struct Queue {
     done: BTreeMap<Offset, Offset>,
     open: BTreeMap<Offset, Open>,
     deliveries: u64,
-    /// Whether anybody ever took from it.
+    /// Whether the group has a position in it: what retention deleted before that was never its work.
     begun: bool,
     /// Everything before it was looked at.
     seen: Offset,
@@ -90,7 +100,7 @@ pub(super) struct Queue {
     dying: Vec<Offset>,
     /// Whether a look is under way.
     pub(super) looking: bool,
-    /// Whether the last look found the end.
+    /// Whether the last look found the end, and nothing can have been published unseen since.
     pub(super) at_end: bool,
     /// What happened since this coordinator began.
     counted: OpenRecords,
@@ -101,14 +111,19 @@ pub(super) struct Queue {
 
 impl Queue {
     /// Begins behind what a group has finished in another way.
-    pub(super) fn behind(committed: i64) -> Self {
-        let floor = u64::try_from(committed.saturating_add(1)).unwrap_or_default();
-        Self { floor, seen: floor, begun: committed >= 0, ..Self::default() }
+    pub(super) fn behind(committed: Option<i64>) -> Self {
+        let floor = committed.and_then(|last| u64::try_from(last.saturating_add(1)).ok()).unwrap_or_default();
+        Self { floor, seen: floor, begun: committed.is_some(), ..Self::default() }
     }
 
     /// Returns the offset of the last record up to which everything is finished (−1: none).
     pub(super) fn committed(&self) -> i64 {
         i64::try_from(self.floor).unwrap_or(i64::MAX) - 1
+    }
+
+    /// Returns the offset of the first record that is not finished.
+    pub(super) fn floor(&self) -> Offset {
+        self.floor
     }
 
     /// Returns from where to look for more; `None` if what is known is enough, or as much as may be kept.
@@ -125,11 +140,6 @@ impl Queue {
     /// Whether records are known that nobody has.
     pub(super) fn has_more(&self) -> bool {
         self.held > 0 || !self.free.is_empty()
-    }
-
-    /// Whether nobody has begun to work on it, so that it may begin at the end.
-    pub(super) fn is_new(&self) -> bool {
-        !self.begun && self.seen == 0
     }
 
     /// Whether records are handed out, or are to be.
@@ -181,16 +191,16 @@ impl Queue {
     }
 
     /// Takes what a look found. One that began elsewhere than the next has to is of a coordinator before.
-    pub(super) fn found(&mut self, from: Option<Offset>, found: &Found, ordered: bool) {
+    pub(super) fn found(&mut self, from: Offset, found: &Found, ordered: bool) {
         self.looking = false;
-        if from.is_some_and(|from| from != self.seen) {
+        if from != self.seen {
             return;
         }
         self.at_end = !found.more;
         if found.log_start > self.floor {
             self.lose_before(found.log_start);
         }
-        let mut at = from.unwrap_or_default();
+        let mut at = from;
         for (offset, key) in &found.records {
             self.pass_over(at, *offset);
             at = offset + 1;
@@ -213,6 +223,17 @@ impl Queue {
     /// Notes that a look came to nothing.
     pub(super) fn not_found(&mut self) {
         self.looking = false;
+        self.at_end = false;
+    }
+
+    /// Forgets what looks have found, as a new coordinator would: other records are wanted, or in another order.
+    pub(super) fn look_anew(&mut self) {
+        self.not_found();
+        self.seen = self.floor;
+        self.free.clear();
+        self.keys.clear();
+        self.held = 0;
+        self.open.values_mut().for_each(|open| open.key = None);
     }
 
     /// Hands out a record that comes alone, in turns with all others.
@@ -220,7 +241,7 @@ impl Queue {
         let offset = self.alone.first().copied()?;
         self.lone_next = !self.lone_next;
         let others = !self.again.is_empty() || self.next_new().is_some();
-        (self.lone_next || !others).then(|| self.hand_out(offset, now + ack_wait_ms))
+        (self.lone_next || !others).then(|| self.hand_out(offset, now, ack_wait_ms))
     }
 
     /// Hands out others: those that failed and new ones take turns.
@@ -231,7 +252,7 @@ impl Queue {
             let chosen = if self.retries_next { failed.or(new) } else { new.or(failed) };
             let Some(offset) = chosen else { break };
             self.retries_next = !self.retries_next;
-            taken.push(self.hand_out(offset, now + ack_wait_ms));
+            taken.push(self.hand_out(offset, now, ack_wait_ms));
         }
         taken
     }
@@ -240,32 +261,22 @@ impl Queue {
         self.free.first_key_value().map(|(offset, _)| *offset).filter(|_| !self.is_full())
     }
 
-    fn hand_out(&mut self, offset: Offset, until: Mono) -> Handed {
+    fn hand_out(&mut self, offset: Offset, now: Mono, ack_wait_ms: u64) -> Handed {
         self.deliveries += 1;
-        let delivery = self.deliveries;
-        let state = State::Out { until };
-        let attempt = match self.free.remove(&offset) {
-            Some(key) => {
-                self.open.insert(offset, Open { delivery, attempt: 1, key, alone: false, state });
-                self.times.insert((until, offset));
-                self.changed.insert(offset);
-                1
-            }
-            None => {
-                if self.open.get(&offset).is_some_and(|open| open.alone) {
-                    self.counted.silent += 1;
-                } else {
-                    self.counted.failed += 1;
-                }
-                let attempt = self.open.get_mut(&offset).map_or(1, |open| {
-                    open.delivery = delivery;
-                    open.attempt += 1;
-                    open.attempt
-                });
-                self.set(offset, state);
-                attempt
-            }
-        };
+        let (delivery, state) = (self.deliveries, State::Out { until: now + ack_wait_ms });
+        let key = self.free.remove(&offset).flatten();
+        let new = || Open { key, untried: true, ..Open::new(delivery, 0, state.clone()) };
+        let open = self.open.entry(offset).or_insert_with(new);
+        match (std::mem::take(&mut open.untried), open.alone) {
+            (true, _) => {}
+            (false, true) => self.counted.silent += 1,
+            (false, false) => self.counted.failed += 1,
+        }
+        open.delivery = delivery;
+        open.attempt += 1;
+        open.granted_ms = ack_wait_ms;
+        let attempt = open.attempt;
+        self.set(offset, state);
         Handed { offset, delivery, attempt }
     }
 
@@ -362,14 +373,16 @@ impl Queue {
         true
     }
 
-    /// Finishes what a look did not find: compaction took it, or nobody wants it.
-    fn pass_over(&mut self, from: Offset, end: Offset) {
+    /// Finishes what a look did not find: compaction took it, or nobody wants it. What is open ends in its own way.
+    fn pass_over(&mut self, mut from: Offset, end: Offset) {
         if from >= end {
             return;
         }
-        let lost: Vec<Offset> = self.open.range(from..end).map(|(offset, _)| *offset).collect();
-        self.counted.expired += u64::try_from(lost.len()).unwrap_or(u64::MAX);
-        lost.into_iter().for_each(|offset| self.close(offset));
+        let open: Vec<Offset> = self.open.range(from..end).map(|(offset, _)| *offset).collect();
+        for offset in open {
+            self.finish(from, offset);
+            from = offset + 1;
+        }
         self.finish(from, end);
     }
 

@@ -1,6 +1,6 @@
 //! Records that a group's workers take one by one: what they ask for, and how the coordinator finds records.
 
-use crate::ids::{ConsumerId, GroupId, Offset, TopicId, TopicName, TopicPartition};
+use crate::ids::{GroupId, Offset, TopicId, TopicName, TopicPartition};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +13,7 @@ pub struct Receipt {
     pub partition: u32,
     /// Its offset.
     pub offset: Offset,
-    /// Number of the handing out in that partition; never used again.
+    /// Number of the handing out in that partition; not used again until the group is reset.
     pub delivery: u64,
 }
 
@@ -98,9 +98,6 @@ impl Verdicts {
 pub struct WorkRequest {
     /// For whom.
     pub group: GroupId,
-    /// The worker, if it says its name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consumer: Option<ConsumerId>,
     /// Of which topic.
     pub topic: TopicId,
     /// How many partitions the topic has.
@@ -131,6 +128,8 @@ pub struct Worked {
     pub refused: Vec<Receipt>,
     /// What there is to wait for, if nothing was handed out.
     pub waiting_for: Option<WaitingFor>,
+    /// How long a worker that asked for records may be silent about them, ms.
+    pub ack_wait_ms: u64,
 }
 
 /// Why nothing was handed out.
@@ -138,8 +137,12 @@ pub struct Worked {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum WaitingFor {
-    /// Every record was handed out.
+    /// Nothing is left to be worked on.
     Records,
+    /// What is left is with workers.
+    Workers,
+    /// A partition could not be read to its end in time: it has no leader, or a filter passes over many records.
+    Unknown,
     /// Failed records are to be tried again later.
     Retries,
     /// The next records have keys of which an earlier one is not finished.
@@ -161,7 +164,7 @@ pub struct Settings {
     pub dead_letter_topic: Option<TopicName>,
     /// Whether of the records of one key only one is worked on at a time.
     pub ordered: bool,
-    /// Whether a group that begins wants new records only.
+    /// Whether the group was told to begin with new records.
     pub from_end: bool,
     /// Only records that fit all of these are handed out; the others count as finished.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -189,14 +192,32 @@ pub struct SettingsChange {
     pub max_attempts: Option<u32>,
     /// ms.
     pub ack_wait_ms: Option<u64>,
-    /// Without a name: the usual one again.
-    pub dead_letter_topic: Option<Option<TopicName>>,
+    /// Where hopeless records go.
+    pub dead_letter_topic: Option<DeadLetters>,
     /// Whether keys are kept in order.
     pub ordered: Option<bool>,
-    /// Whether a group that begins wants new records only.
-    pub from_end: Option<bool>,
+    /// Where a group begins that has no position in the topic.
+    pub begin: Option<Begin>,
     /// Which records are wanted.
     pub filter: Option<Vec<Condition>>,
+}
+
+/// Where hopeless records are to go.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeadLetters {
+    /// To `<topic>.dead`.
+    Usual,
+    /// To this topic.
+    Named(TopicName),
+}
+
+/// Where a group is to begin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Begin {
+    /// With the oldest records.
+    Earliest,
+    /// Where the partitions end now, in their order.
+    Ends(Vec<Offset>),
 }
 
 impl Settings {
@@ -206,9 +227,13 @@ impl Settings {
         Self {
             max_attempts: change.max_attempts.unwrap_or(self.max_attempts),
             ack_wait_ms: change.ack_wait_ms.unwrap_or(self.ack_wait_ms),
-            dead_letter_topic: change.dead_letter_topic.unwrap_or(self.dead_letter_topic),
+            dead_letter_topic: match change.dead_letter_topic {
+                None => self.dead_letter_topic,
+                Some(DeadLetters::Usual) => None,
+                Some(DeadLetters::Named(name)) => Some(name),
+            },
             ordered: change.ordered.unwrap_or(self.ordered),
-            from_end: change.from_end.unwrap_or(self.from_end),
+            from_end: change.begin.map_or(self.from_end, |begin| begin != Begin::Earliest),
             filter: change.filter.unwrap_or(self.filter),
         }
     }
@@ -302,8 +327,8 @@ pub fn hash_of_key(key: &[u8]) -> u64 {
 pub struct Look {
     /// Where.
     pub place: TopicPartition,
-    /// From this offset on; without one from the end.
-    pub from: Option<Offset>,
+    /// From this offset on.
+    pub from: Offset,
     /// How long to wait for a record, ms.
     pub wait_ms: u64,
     /// For which group: it does not see the dead letters of others.
@@ -349,8 +374,10 @@ pub struct Hopeless {
 /// How setting a record aside ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Burial {
-    /// Its copy is committed, or it is not in the log any more.
+    /// Its copy is committed.
     Done,
+    /// It is not in the log any more.
+    Gone,
     /// Not now: to be tried again.
     Later,
     /// It is a dead letter already: to be handed out again.

@@ -1,9 +1,10 @@
 //! Bodies of the client API for workers that take single records.
 
-use super::client::ReadRecord;
+use super::client::{Encoding, ReadRecord};
 use crate::group::work::{Condition, WaitingFor};
-use crate::ids::{BrokerId, ConsumerId, GroupId};
+use crate::ids::{BrokerId, ConsumerId, GroupId, Offset};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 /// Body of `POST /take`: what a worker wants, and what became of the records that it had.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,7 +16,7 @@ pub struct TakeRequest {
     /// The group that works on it; its workers share the records.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub group_id: GroupId,
-    /// Who takes; for people who look at the broker's log.
+    /// Who takes; the broker's log names it at level `debug`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub consumer_id: Option<ConsumerId>,
@@ -50,6 +51,7 @@ pub struct TakeRequest {
 
 /// One record that was taken.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(from = "FlatRecord")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TakenRecord {
     /// To be sent back with what became of the record.
@@ -61,14 +63,41 @@ pub struct TakenRecord {
     pub record: ReadRecord,
 }
 
+/// A [`TakenRecord`] as it is read: serde can't keep JSON text as it came within a flattened member.
+#[derive(Deserialize)]
+struct FlatRecord {
+    receipt: String,
+    attempt: u32,
+    partition: u32,
+    offset: Offset,
+    ts_ms: i64,
+    key: Option<String>,
+    key_encoding: Option<Encoding>,
+    value: Box<RawValue>,
+    value_encoding: Option<Encoding>,
+    headers: Box<RawValue>,
+}
+
+impl From<FlatRecord> for TakenRecord {
+    fn from(flat: FlatRecord) -> Self {
+        let FlatRecord { receipt, attempt, partition, offset, ts_ms, .. } = flat;
+        let FlatRecord { key, key_encoding, value, value_encoding, headers, .. } = flat;
+        let record =
+            ReadRecord { partition, offset, ts_ms, key, key_encoding, value, value_encoding, headers };
+        Self { receipt, attempt, record }
+    }
+}
+
 /// Answer to `POST /take`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Taken {
     /// The topic.
     pub topic: String,
-    /// Theirs until they are acknowledged, or for the group's `ack_wait_ms`.
+    /// Theirs until they are acknowledged, or for `ack_wait_ms`.
     pub records: Vec<TakenRecord>,
+    /// How long the worker may be silent about them, ms; `renew` begins that time anew.
+    pub ack_wait_ms: u64,
     /// Receipts of the request whose records were handed out again, or set aside, before it came.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<String>,
@@ -150,7 +179,7 @@ pub struct GroupSettingsRequest {
     /// Only records that fit all of these are handed out; the others count as finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<Vec<Condition>>,
-    /// Where a group begins that never took from the topic: `earliest` or `latest`.
+    /// Where a group begins that has no position in the topic: `earliest`, or `latest` for what is published from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<BeginAt>,
 }
@@ -195,4 +224,19 @@ pub struct GroupWork {
     pub dying: u64,
     /// Records that the log lost before they were finished, since the group's coordinator began.
     pub expired: u64,
+}
+
+impl From<GroupWork> for GroupSettingsRequest {
+    /// Returns the request that gives a group these settings.
+    fn from(work: GroupWork) -> Self {
+        Self {
+            topic: work.topic,
+            max_attempts: Some(work.max_attempts),
+            ack_wait_ms: Some(work.ack_wait_ms),
+            dead_letter_topic: Some(work.dead_letter_topic),
+            ordered: Some(work.ordered),
+            filter: Some(work.filter),
+            from: Some(work.from),
+        }
+    }
 }

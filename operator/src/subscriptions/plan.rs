@@ -11,7 +11,7 @@ use pubsub_core::amount;
 use pubsub_core::group::work::Condition;
 use pubsub_core::wire::admin::{GroupDetail, TopicDescription};
 use pubsub_core::wire::error::ErrorCode;
-use pubsub_core::wire::work::{BeginAt, GroupSettingsRequest, GroupWork};
+use pubsub_core::wire::work::{GroupSettingsRequest, GroupWork};
 use std::collections::BTreeMap;
 
 /// What an object declares, in the brokers' terms.
@@ -112,13 +112,8 @@ impl Wanted {
         let usual = format!("{}{DEAD_LETTERS}", wanted.topic);
         let dead_letters = wanted.dead_letter_topic.clone().filter(|name| !name.is_empty()).unwrap_or(usual);
         let same = GroupSettingsRequest {
-            topic: found.topic.clone(),
-            max_attempts: Some(found.max_attempts),
-            ack_wait_ms: Some(found.ack_wait_ms),
             dead_letter_topic: wanted.dead_letter_topic.clone(),
-            ordered: Some(found.ordered),
-            filter: Some(found.filter.clone()),
-            from: Some(found.from),
+            ..found.clone().into()
         };
         (same == *wanted && found.dead_letter_topic == dead_letters).then(|| found.clone())
     }
@@ -127,7 +122,7 @@ impl Wanted {
     pub(super) fn needs_ends(&self, group: Option<&GroupDetail>) -> bool {
         let known = group.into_iter().flat_map(|group| &group.partitions);
         let known = known.filter(|partition| partition.topic == self.settings.topic).count();
-        self.settings.from == Some(BeginAt::Earliest) && known < self.partitions
+        known < self.partitions
     }
 
     /// Returns how far the group is. `ends` is the topic with the ends of its partitions, if they were needed and told.
@@ -144,10 +139,6 @@ impl Wanted {
             let mut known = group.into_iter().flat_map(|group| &group.partitions);
             if let Some(known) = known.find(|known| known.topic == *topic && known.partition == partition) {
                 return known.lag;
-            }
-            if work.from == BeginAt::Latest {
-                // It begins with what is published after a worker came.
-                return Some(0);
             }
             let end = ends?.partitions.iter().find(|end| end.id == partition)?;
             Some(end.high_watermark?.saturating_sub(end.log_start?))

@@ -122,7 +122,7 @@ impl World {
 
     fn tell_coordinator(&mut self, ticket: Ticket, verdicts: Verdicts, take: Option<Take>) {
         let group = GroupId::try_from("workers").expect("a valid name");
-        let request = WorkRequest { group, consumer: None, topic: TOPIC, partitions: 1, verdicts, take };
+        let request = WorkRequest { group, topic: TOPIC, partitions: 1, verdicts, take };
         self.send_to_coordinator(0, ticket, GroupRequest::Work(request));
     }
 
@@ -155,7 +155,7 @@ impl World {
         let (after_ms, input) = match action {
             Action::Look(look) => {
                 let found = self.look(&look);
-                let waits = !found.more && Some(found.next) == look.from;
+                let waits = !found.more && found.next == look.from;
                 let after_ms = if waits { look.wait_ms } else { self.rng.below(20) };
                 let found = Some(found).filter(|_| self.rng.below(20) > 0);
                 (after_ms, Input::Looked { look, found })
@@ -188,7 +188,7 @@ impl World {
 
     fn look(&self, look: &Look) -> Found {
         let end = u64::try_from(self.workers.keys.len()).unwrap_or_default();
-        let from = look.from.unwrap_or(end);
+        let from = look.from;
         let next = (from + FOUND_MAX).min(end);
         let key = |offset: Offset| usize::try_from(offset).ok().and_then(|at| *self.workers.keys.get(at)?);
         let records = (from..next).map(|offset| (offset, key(offset))).collect();

@@ -9,7 +9,6 @@ use crate::http::serve::topics::Topic;
 use axum::response::{IntoResponse, Response};
 use futures::future::join_all;
 use http::StatusCode;
-use pubsub_core::control::QUEUES_LEVEL;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, TopicPartition};
 use pubsub_core::later::partition_of;
@@ -67,12 +66,7 @@ impl Publish<'_> {
 
     /// Returns the internal topic; the first request has the cluster make it, and waits.
     async fn place(&self, delay_ms: u64) -> ApiResult<Place> {
-        self.app.await_level(QUEUES_LEVEL, self.deadline).await;
-        if !self.app.broker.reaches(QUEUES_LEVEL) {
-            let detail =
-                "not all brokers can keep delayed records yet: upgrade them; ten minutes later it works";
-            return Err(ApiError::new(ErrorCode::Unsupported, detail));
-        }
+        self.app.allow_queues().await?;
         let made = |image: &Image| image.topic_by_name(later_topic()).is_some();
         let image = self.app.image_where(self.deadline, made).await;
         let topic =

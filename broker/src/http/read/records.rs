@@ -92,6 +92,7 @@ pub(crate) async fn records(
     let forwarded = call.forwarded();
     let Call { uri, headers, .. } = &call;
     let query = uri.query().unwrap_or_default();
+    app.await_dead_letters(&name, wanted.until).await;
     let topic = app.topic_meant(&name, headers).await?;
     let tp = topic.partition_or_only(wanted.partition, "query")?;
     let partition = tp.partition;

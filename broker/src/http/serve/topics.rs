@@ -5,6 +5,7 @@ use crate::http::serve::error::{ApiError, ApiResult, partition_not_found, topic_
 use crate::http::serve::forward::{Hop, read_topic_id};
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
+use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::wire::client::{FORWARDED_HEADER, TOPIC_ID_HEADER};
@@ -14,6 +15,8 @@ use tokio::time::Instant;
 
 /// How long a request waits for an image that is on its way.
 const IMAGE_WAIT: Duration = Duration::from_millis(1_000);
+/// How long it takes at most to make the topic of dead letters, if all is well.
+const DEAD_LETTERS_WAIT: Duration = Duration::from_secs(5);
 
 /// A topic as the newest image has it.
 #[derive(Clone, Debug)]
@@ -129,6 +132,18 @@ impl App {
         known.and_then(|image| Topic::of(&image, id)).ok_or_else(|| {
             unavailable(format!("topic {name} was deleted or made again, and brokers do not agree on it yet"))
         })
+    }
+
+    /// If a name is that of an existing topic's dead letters, waits for their topic: it is made a moment after the first record died.
+    pub(crate) async fn await_dead_letters(&self, name: &str, until: Instant) {
+        let Some(of) = name.strip_suffix(DEAD_LETTERS) else { return };
+        let has = |image: &Image, name: &str| {
+            TopicName::try_from(name).is_ok_and(|name| image.topic_by_name(&name).is_some())
+        };
+        self.image_where(until.min(Instant::now() + DEAD_LETTERS_WAIT), |image| {
+            has(image, name) || !has(image, of)
+        })
+        .await;
     }
 
     async fn topic_elsewhere(&self, name: TopicName, forwarded: bool) -> ApiResult<Topic> {

@@ -22,6 +22,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+/// Name of the header that says of a dead letter where it came from.
+const DEAD_TOPIC_HEADER: &str = "dead-letter-topic";
 /// Copies that are under way at the same time.
 const AT_ONCE: usize = 32;
 /// How long one copy may take; it is tried again later.
@@ -56,7 +58,7 @@ async fn dig(app: App, Grave { hopeless, reply }: Grave) {
 async fn bury(app: &App, hopeless: &Hopeless) -> ApiResult<Burial> {
     let Hopeless { group, place, offset, attempts, reason, .. } = hopeless;
     let image = app.image().await?;
-    let Some(topic) = Topic::of(&image, place.topic) else { return Ok(Burial::Done) };
+    let Some(topic) = Topic::of(&image, place.topic) else { return Ok(Burial::Gone) };
     let headers = HeaderMap::new();
     let reading = Reading { newest: false, ..Reading::of(app, &topic, &headers) };
     let cursor = Cursor { partition: place.partition, from: *offset, committed: -1 };
@@ -64,7 +66,7 @@ async fn bury(app: &App, hopeless: &Hopeless) -> ApiResult<Burial> {
     let found = page.records().next();
     let Some(record) = found.filter(|record| record.offset == *offset) else {
         let is_gone = page.from > *offset || !page.is_empty();
-        return Ok(if is_gone { Burial::Done } else { Burial::Later });
+        return Ok(if is_gone { Burial::Gone } else { Burial::Later });
     };
     let Some(copy) = copy(hopeless, &topic.name, &record) else {
         return Ok(if hopeless.by_worker { Burial::Done } else { Burial::Never });
@@ -107,15 +109,16 @@ async fn letters(app: &App, of: &Topic, named: Option<&TopicName>) -> ApiResult<
     }
 }
 
-/// Returns a record with its story in its headers; `None` if it has one already.
+/// Returns a record with its story in its headers; `None` if it is a dead letter of another topic.
 fn copy(hopeless: &Hopeless, topic: &TopicName, record: &Record<'_>) -> Option<Batch> {
     let mut headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
-    if headers.contains_key(DEAD_GROUP_HEADER) {
+    // One that somebody has put back into its own topic is work like any other.
+    if headers.get(DEAD_TOPIC_HEADER).is_some_and(|origin| origin != topic.as_str()) {
         return None;
     }
     for (name, value) in [
         (DEAD_GROUP_HEADER, hopeless.group.to_string()),
-        ("dead-letter-topic", topic.to_string()),
+        (DEAD_TOPIC_HEADER, topic.to_string()),
         ("dead-letter-partition", hopeless.place.partition.to_string()),
         ("dead-letter-offset", hopeless.offset.to_string()),
         ("dead-letter-attempts", hopeless.attempts.to_string()),

@@ -101,7 +101,8 @@ pub(super) fn answer(topic: &TopicName, me: BrokerId, records: &[u8], worked: &W
     write_string(&mut out, topic.as_str());
     out.extend_from_slice(b",\"records\":[");
     out.extend_from_slice(records);
-    out.push(b']');
+    out.extend_from_slice(b"],\"ack_wait_ms\":");
+    write_number(&mut out, worked.ack_wait_ms);
     if !worked.refused.is_empty() {
         let refused: Vec<String> = worked.refused.iter().map(Receipt::to_string).collect();
         out.extend_from_slice(b",\"refused\":");

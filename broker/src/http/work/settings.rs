@@ -1,16 +1,20 @@
 //! How a group takes single records of a topic.
 
 use crate::http::groups::{group_id, patience};
+use crate::http::read::start::Start;
 use crate::http::serve::coordinator::unexpected_reply;
 use crate::http::serve::error::{ApiError, ApiResult, invalid_name};
+use crate::http::serve::topics::Topic;
 use crate::http::serve::{App, Call, Segments};
 use crate::http::work::told::told;
 use axum::Json;
 use axum::extract::State;
+use futures::future::try_join_all;
+use http::HeaderMap;
 use pubsub_core::access::{Action, What};
-use pubsub_core::group::work::{Condition, SettingsChange};
+use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
 use pubsub_core::group::{GroupReply, GroupRequest};
-use pubsub_core::ids::TopicName;
+use pubsub_core::ids::{Offset, TopicName};
 use pubsub_core::limits::{
     WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX,
 };
@@ -36,12 +40,17 @@ pub(crate) async fn configure(
     let whole = call.body().await?;
     let request: GroupSettingsRequest = whole.json()?;
     whole.who.may_see(&request.topic)?;
-    let change = change(&request)?;
-    if let Some(Some(name)) = &change.dead_letter_topic {
+    let mut change = change(&request)?;
+    if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
         whole.who.may(Action::Publish, What::Topic(name.as_str()))?;
     }
     let topic = app.topic(&request.topic, whole.forwarded()).await?;
     app.allow_work(&topic).await?;
+    change.begin = match request.from {
+        None => None,
+        Some(BeginAt::Earliest) => Some(Begin::Earliest),
+        Some(BeginAt::Latest) => Some(Begin::Ends(ends(&app, &topic).await?)),
+    };
     let configure = GroupRequest::Configure { group: group.clone(), topic: topic.id, change };
     let GroupReply::Done = app.group(configure, patience()).await? else { return Err(unexpected_reply()) };
     let describe = GroupRequest::Describe { group };
@@ -51,6 +60,13 @@ pub(crate) async fn configure(
     let image = app.image().await?;
     let working_on = description.working_on.iter().find(|working_on| working_on.topic == topic.id);
     working_on.and_then(|working_on| told(&image, working_on)).map(Json).ok_or_else(unexpected_reply)
+}
+
+/// Returns where the partitions of a topic end now.
+async fn ends(app: &App, topic: &Topic) -> ApiResult<Vec<Offset>> {
+    let headers = HeaderMap::new();
+    let ends = (0..topic.partitions()).map(|partition| Start::Latest.find(app, topic, partition, &headers));
+    try_join_all(ends).await
 }
 
 fn change(request: &GroupSettingsRequest) -> ApiResult<SettingsChange> {
@@ -78,18 +94,26 @@ fn change(request: &GroupSettingsRequest) -> ApiResult<SettingsChange> {
     if filter.iter().flat_map(texts).any(|length| length > WORK_CONDITION_BYTES_MAX) {
         return fault("filter", format!("a text of {WORK_CONDITION_BYTES_MAX} bytes is the longest"));
     }
-    let named = |name: &String| match name.as_str() {
-        "" => Ok(None),
-        name => TopicName::try_from(name)
-            .map(Some)
-            .map_err(|error| invalid_name(&error, &["body", "dead_letter_topic"])),
+    let dead_letter_topic = match request.dead_letter_topic.as_deref() {
+        None => None,
+        Some("") => Some(DeadLetters::Usual),
+        Some(name) => match TopicName::try_from(name) {
+            Ok(name) if name.is_internal() => {
+                return fault(
+                    "dead_letter_topic",
+                    "names that start with __ belong to the brokers themselves".to_owned(),
+                );
+            }
+            Ok(name) => Some(DeadLetters::Named(name)),
+            Err(error) => return Err(invalid_name(&error, &["body", "dead_letter_topic"])),
+        },
     };
     Ok(SettingsChange {
         max_attempts: request.max_attempts,
         ack_wait_ms: request.ack_wait_ms,
-        dead_letter_topic: request.dead_letter_topic.as_ref().map(named).transpose()?,
+        dead_letter_topic,
         ordered: request.ordered,
-        from_end: request.from.map(|from| from == BeginAt::Latest),
+        begin: None,
         filter: request.filter.clone(),
     })
 }

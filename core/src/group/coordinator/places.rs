@@ -2,7 +2,7 @@
 
 use super::Groups;
 use crate::group::work::OpenRecords;
-use crate::ids::{GroupId, TopicPartition};
+use crate::ids::{GroupId, Offset, TopicPartition};
 use std::collections::BTreeMap;
 
 /// How far each group is in all that it reads or has read.
@@ -15,11 +15,13 @@ pub struct Standing {
     pub finished: i64,
     /// Records that workers took one by one.
     pub open: OpenRecords,
+    /// The first record that is not finished, if the group takes them one by one.
+    pub oldest: Option<Offset>,
 }
 
 impl From<i64> for Standing {
     fn from(finished: i64) -> Self {
-        Self { finished, open: OpenRecords::default() }
+        Self { finished, open: OpenRecords::default(), oldest: None }
     }
 }
 

@@ -191,7 +191,7 @@ impl Groups {
         if is_read || positions.iter().any(|(topic, ..)| self.work.is_in_use(group, Some(*topic))) {
             return Err(GroupError::NotEmpty);
         }
-        if !exists && self.positions.of(group).is_empty() {
+        if !exists && self.positions.of(group).is_empty() && self.work.describe(group).is_empty() {
             return Err(GroupError::NotFound);
         }
         let begun = |name: &GroupId, id: TopicId, no: u32| {

@@ -1,25 +1,26 @@
 //! Groups whose workers take single records: who waits for one, and who gets which.
 
-use super::super::queue::{Changes, Dying, Handed, Handling, Queue};
+mod topic;
+
+use super::super::queue::{Changes, Dying, Handling, Queue};
 use super::super::records::{self, Finished, Position, Record};
 use super::super::work::{
-    Burial, Found, Hopeless, Look, Receipt, Settings, SettingsChange, Verdicts, WaitingFor, WorkRequest,
-    Worked, WorkingOn,
+    Begin, Burial, Found, Hopeless, Look, Receipt, Settings, SettingsChange, Verdicts, WorkRequest, Worked,
+    WorkingOn,
 };
 use super::super::{GroupError, GroupReply, Reader};
 use super::places::{Places, Standing};
 use super::{Action, Groups, Waiting};
 use crate::Mono;
 use crate::control::Ticket;
-use crate::ids::{GroupId, TopicId, TopicPartition};
+use crate::ids::{GroupId, Offset, TopicId, TopicPartition};
 use crate::limits::{INBOX_MAX, WORK_WAIT_MS_MAX, WORK_WEIGHT_MAX};
 use crate::rules::Weakening;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use topic::{Taker, Topic};
 
 /// What is published and acknowledged before a worker asks is on its way here for so long at most, ms.
 const NEWEST_MS: u64 = 50;
-/// How long a worker that does not wait is kept while nobody knows what there is, ms.
-const FIRST_LOOK_MS: u64 = 1_000;
 
 /// Whose records of which topic.
 type Of = (GroupId, TopicId);
@@ -33,95 +34,6 @@ pub(super) struct Work {
     takers: usize,
     /// Whether groups held too many records when that was looked at last.
     full: bool,
-}
-
-#[derive(Debug, Default)]
-struct Topic {
-    settings: Settings,
-    queues: BTreeMap<u32, Queue>,
-    takers: VecDeque<Taker>,
-    /// The partition that is asked first, so that all get their turn.
-    turn: u32,
-}
-
-/// A worker that waits.
-#[derive(Debug)]
-struct Taker {
-    ticket: Ticket,
-    most: usize,
-    until: Mono,
-    refused: Vec<Receipt>,
-}
-
-impl Topic {
-    /// Takes from the first partition that has something, and from others up to as many as are wanted.
-    fn take(&mut self, now: Mono, most: usize) -> Vec<(Receipt, u32)> {
-        let mut taken = Vec::new();
-        self.turn = self.turn.wrapping_add(1);
-        let from = self.turn % u32::try_from(self.queues.len().max(1)).unwrap_or(u32::MAX);
-        let (behind, first) = (self.queues.range(from..), self.queues.range(..from));
-        let order: Vec<u32> = behind.chain(first).map(|(no, _)| *no).collect();
-        for partition in order {
-            let Some(queue) = self.queues.get_mut(&partition) else { continue };
-            let receipt = |one: Handed| {
-                (Receipt { partition, offset: one.offset, delivery: one.delivery }, one.attempt)
-            };
-            let ack_wait_ms = self.settings.ack_wait_ms;
-            if taken.is_empty()
-                && let Some(one) = queue.take_alone(now, ack_wait_ms)
-            {
-                return vec![receipt(one)];
-            }
-            taken.extend(queue.take(now, most - taken.len(), ack_wait_ms).into_iter().map(receipt));
-            if taken.len() >= most {
-                break;
-            }
-        }
-        taken
-    }
-
-    /// Says what there is to wait for.
-    fn waiting_for(&self) -> WaitingFor {
-        let any = |is: fn(&Queue) -> bool| self.queues.values().any(is);
-        if any(Queue::is_full) {
-            WaitingFor::OpenLimit
-        } else if any(Queue::has_retries) {
-            WaitingFor::Retries
-        } else if any(Queue::holds_back) {
-            WaitingFor::Keys
-        } else {
-            WaitingFor::Records
-        }
-    }
-
-    /// Sends workers away that have waited for long enough, and says why.
-    fn dismiss(&mut self, now: Mono, served: &mut Vec<(Ticket, Worked)>) {
-        if self.takers.iter().all(|taker| now < taker.until) {
-            return;
-        }
-        let unsure = self.queues.values().any(|queue| queue.looking && !queue.at_end);
-        let grace = if unsure { FIRST_LOOK_MS } else { 0 };
-        let waiting_for = Some(self.waiting_for());
-        self.takers.retain_mut(|taker| {
-            let stays = now < taker.until + grace;
-            if !stays {
-                let refused = std::mem::take(&mut taker.refused);
-                served.push((taker.ticket, Worked { taken: vec![], refused, waiting_for }));
-            }
-            stays
-        });
-    }
-
-    /// Whether nobody waits for its records, or ever had one, or said how to take them.
-    fn is_forgotten(&self) -> bool {
-        self.takers.is_empty()
-            && self.settings == Settings::default()
-            && self.queues.values().all(|queue| !queue.is_logged() && !queue.looking)
-    }
-
-    fn is_in_use(&self) -> bool {
-        !self.takers.is_empty() || self.queues.values().any(Queue::is_out)
-    }
 }
 
 impl Work {
@@ -173,7 +85,10 @@ impl Work {
                 let ahead = i64::try_from(queue.finished_ahead()).unwrap_or(i64::MAX);
                 let finished = queue.committed().saturating_add(ahead);
                 let open = queue.counts(*partition);
-                places.entry(group.clone()).or_default().insert(at, Standing { finished, open });
+                places
+                    .entry(group.clone())
+                    .or_default()
+                    .insert(at, Standing { finished, open, oldest: Some(queue.floor()) });
             }
         }
     }
@@ -182,7 +97,7 @@ impl Work {
     pub(super) fn all(&self, now: Mono) -> Vec<Record> {
         let mut all = Vec::new();
         for ((group, id), topic) in &self.topics {
-            if topic.settings != Settings::default() {
+            if topic.configured {
                 all.push(records::of_settings((group, *id), Some(&topic.settings)));
             }
             let queues = topic.queues.iter().filter(|(_, queue)| queue.is_logged());
@@ -194,7 +109,9 @@ impl Work {
     }
 
     pub(super) fn replay_settings(&mut self, of: Of, settings: Option<Settings>) {
-        self.topics.entry(of).or_default().settings = settings.unwrap_or_default();
+        let topic = self.topics.entry(of).or_default();
+        topic.configured = settings.is_some();
+        topic.settings = settings.unwrap_or_default();
     }
 
     /// Takes what changed in a queue, and returns how far it is finished.
@@ -252,7 +169,7 @@ impl Work {
         self.topics.retain(|(group, id), topic| {
             let goes = gone(group, *id);
             if goes {
-                if topic.settings != Settings::default() {
+                if topic.configured {
                     forgotten.push(records::of_settings((group, *id), None));
                 }
                 waiting.extend(topic.takers.drain(..).map(|taker| taker.ticket));
@@ -278,7 +195,7 @@ impl Groups {
         };
         let wait_ms = take.wait_ms.clamp(NEWEST_MS, WORK_WAIT_MS_MAX);
         let most = usize::try_from(take.records_max).unwrap_or(usize::MAX).max(1);
-        let taker = Taker { ticket, most, until: now + wait_ms, refused };
+        let taker = Taker { ticket, most, since: now, until: now + wait_ms, refused };
         self.work.topics.entry(of).or_default().takers.push_back(taker);
         self.work.takers += 1;
     }
@@ -299,7 +216,7 @@ impl Groups {
         let reader = Reader::Group(group.clone());
         let topic = self.work.topics.entry(of.clone()).or_default();
         for no in 0..request.partitions {
-            let behind = || Queue::behind(self.positions.get(&reader, id, no));
+            let behind = || Queue::behind(self.positions.find(&reader, id, no).map(|at| at.offset));
             topic.queues.entry(no).or_insert_with(behind);
         }
         let mut refused = Vec::new();
@@ -322,10 +239,33 @@ impl Groups {
     }
 
     pub(super) fn configure(&mut self, group: GroupId, topic: TopicId, change: SettingsChange) -> GroupReply {
-        let settings = &mut self.work.topics.entry((group.clone(), topic)).or_default().settings;
-        *settings = std::mem::take(settings).changed(change);
-        self.next.records.push(records::of_settings((&group, topic), Some(settings)));
+        if let Some(Begin::Ends(ends)) = &change.begin {
+            self.begin_at(&(group.clone(), topic), ends);
+        }
+        let found = self.work.topics.entry((group.clone(), topic)).or_default();
+        found.configure(change);
+        self.next.records.push(records::of_settings((&group, topic), Some(&found.settings)));
         GroupReply::Done
+    }
+
+    /// Gives a group its first positions in a topic, unless it has begun there in any way.
+    fn begin_at(&mut self, of: &Of, ends: &[Offset]) {
+        let (group, id) = of;
+        let queues = &mut self.work.topics.entry(of.clone()).or_default().queues;
+        if queues.values().any(Queue::is_logged)
+            || self.positions.of(group).iter().any(|(topic, ..)| topic == id)
+            || self.groups.get(group).is_some_and(|membership| membership.topics.contains_key(id))
+        {
+            return;
+        }
+        for (no, end) in (0..).zip(ends) {
+            let offset = i64::try_from(*end).unwrap_or(i64::MAX) - 1;
+            let position = Position(Reader::Group(group.clone()), *id, no);
+            self.next
+                .records
+                .push(self.positions.set(position, Finished { offset, member_epoch: 0, by: None }));
+            queues.insert(no, Queue::behind(Some(offset)));
+        }
     }
 
     /// Notes what a look found; `None`: nobody could tell.
@@ -336,6 +276,8 @@ impl Groups {
         let Some(topic) = self.work.topics.get_mut(&of) else { return };
         let Some(queue) = topic.queues.get_mut(&partition) else { return };
         match found {
+            // Another look has taken its place.
+            _ if look.filter != topic.settings.filter => return,
             Some(found) => queue.found(look.from, found, ordered && topic.settings.ordered),
             None => queue.not_found(),
         }
@@ -379,18 +321,19 @@ impl Groups {
             );
             self.next.hopeless.extend(hopeless);
         }
-        let mut served = Vec::new();
+        let (mut served, ack_wait_ms) = (Vec::new(), topic.settings.ack_wait_ms);
         while let Some(taker) = topic.takers.front() {
             let taken = topic.take(now, taker.most);
             let Some(taker) = (!taken.is_empty()).then(|| topic.takers.pop_front()).flatten() else { break };
             let partitions: BTreeSet<u32> = taken.iter().map(|(receipt, _)| receipt.partition).collect();
             self.work.changed.extend(partitions.into_iter().map(|no| (of.clone(), no)));
-            served.push((taker.ticket, Worked { taken, refused: taker.refused, waiting_for: None }));
+            served.push((
+                taker.ticket,
+                Worked { taken, refused: taker.refused, waiting_for: None, ack_wait_ms },
+            ));
         }
         topic.dismiss(now, &mut served);
-        if !topic.takers.is_empty() {
-            look(of, topic, full, actions);
-        }
+        actions.extend(topic.look(of, full).into_iter().map(Action::Look));
         self.work.takers -= served.len();
         served.into_iter().for_each(|(ticket, worked)| self.reply(ticket, Ok(GroupReply::Worked(worked))));
     }
@@ -424,22 +367,6 @@ impl Groups {
     /// Whether [`super::Input::Tick`] may have something to do.
     pub fn is_timed(&self) -> bool {
         self.work.is_timed()
-    }
-}
-
-/// Looks for more records where few are at hand; if groups hold too many, only where there are none.
-fn look((group, id): &Of, topic: &mut Topic, full: bool, actions: &mut Vec<Action>) {
-    let Settings { from_end, filter, .. } = &topic.settings;
-    for (partition, queue) in &mut topic.queues {
-        let Some(from) = queue.next_look().filter(|_| !full || !queue.has_more()) else { continue };
-        queue.looking = true;
-        actions.push(Action::Look(Look {
-            place: TopicPartition { topic: *id, partition: *partition },
-            from: (!(queue.is_new() && *from_end)).then_some(from),
-            wait_ms: if queue.at_end { WORK_WAIT_MS_MAX } else { 0 },
-            group: group.clone(),
-            filter: filter.clone(),
-        }));
     }
 }
 

@@ -57,7 +57,12 @@ impl Queue {
         if self.changed.is_empty() && self.finished.is_empty() {
             return None;
         }
-        self.logged = true;
+        if !std::mem::replace(&mut self.logged, true) {
+            // The first record also says where the queue began.
+            self.changed.clear();
+            self.finished.clear();
+            return Some(self.whole(now));
+        }
         let mut changes = Changes::default();
         let finished = std::mem::take(&mut self.finished).into_iter();
         changes.done = finished.map(|(from, end)| (from, end - from)).collect();
@@ -108,7 +113,7 @@ impl Queue {
 
     fn restore(&mut self, offset: Offset, (delivery, attempt, alone): (u64, u32, bool), state: State) {
         self.deliveries = self.deliveries.max(delivery);
-        self.open.insert(offset, Open { delivery, attempt, key: None, alone, state });
+        self.open.insert(offset, Open { alone, ..Open::new(delivery, attempt, state) });
     }
 
     /// Begins to hand out, once everything is replayed: workers get their whole time anew, for nobody knows when they began.

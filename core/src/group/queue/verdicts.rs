@@ -58,7 +58,7 @@ impl Queue {
         let is_out = match open.state {
             State::Out { .. } => true,
             State::Waiting { .. } => false,
-            State::Dying { .. } => return matches!(handling, Handling::Dead { .. }),
+            State::Dying { .. } => return matches!(handling, Handling::Dead { .. } | Handling::Retry { .. }),
         };
         let attempt = open.attempt;
         match handling {
@@ -69,8 +69,8 @@ impl Queue {
             }
             Handling::Dead { reason } => self.give_up(offset, reason.to_owned(), true),
             // A worker that was silent for too long may go on, one that gave up may not.
-            Handling::Renew if is_out || open.alone => {
-                self.set(offset, State::Out { until: now + settings.ack_wait_ms });
+            Handling::Renew if is_out || (open.alone && !open.untried) => {
+                self.set(offset, State::Out { until: now + settings.ack_wait_ms.max(open.granted_ms) });
             }
             Handling::Renew => {}
             Handling::Retry { .. } | Handling::Back if !is_out => {}
@@ -83,7 +83,8 @@ impl Queue {
             }
             Handling::Back => {
                 let alone = self.open.get_mut(&offset).is_some_and(|open| {
-                    open.attempt -= 1;
+                    open.attempt = open.attempt.saturating_sub(1);
+                    open.untried = true;
                     open.alone
                 });
                 self.wait(offset, now, alone);
@@ -150,6 +151,10 @@ impl Queue {
         match burial {
             Burial::Done => {
                 self.counted.dead += 1;
+                self.close(offset);
+            }
+            Burial::Gone => {
+                self.counted.expired += 1;
                 self.close(offset);
             }
             Burial::Later => {

@@ -156,7 +156,7 @@ fn what_is_unfinished_is_known_for_all_partitions_or_not_said() {
     assert_eq!(unfinished(&[(0, Some(1)), (1, None)], "earliest", Some(&whole)), None);
     assert_eq!(unfinished(&[(0, Some(1))], "earliest", Some(&whole)), Some(8), "it has to begin yet");
     assert_eq!(unfinished(&[(0, Some(1))], "earliest", None), None);
-    assert_eq!(unfinished(&[(0, Some(1))], "latest", None), Some(1));
+    assert_eq!(unfinished(&[(0, Some(1))], "latest", Some(&whole)), Some(8), "it was added since");
     assert!(plain.needs_ends(None) && plain.needs_ends(Some(&group(&[], &[(0, None)], &[]))));
     assert!(!plain.needs_ends(Some(&group(&[], &[(0, None), (1, None)], &[]))));
 }

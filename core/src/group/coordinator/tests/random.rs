@@ -22,20 +22,6 @@ enum Without {
     Reload,
 }
 
-/// Numbers that look random, the same for the same seed.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-
-    fn chance(&mut self, of_hundred: u64) -> bool {
-        self.below(100) < of_hundred
-    }
-}
-
 #[derive(Default)]
 struct Client {
     epoch: Option<u64>,

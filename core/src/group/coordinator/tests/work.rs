@@ -3,24 +3,11 @@
 
 use super::*;
 use crate::group::work::{
-    Burial, Found, Hopeless, Look, Receipt, Settings, Take, Verdicts, WaitingFor, WorkRequest, Worked,
+    Burial, Condition, Found, Hopeless, Look, Receipt, Settings, SettingsChange, Take, Verdicts, WaitingFor,
+    WorkRequest, Worked,
 };
 use crate::ids::TopicPartition;
 use crate::rules::{Rules, Weakening};
-
-/// Numbers that look random, the same for the same seed.
-struct Rng(u64);
-
-impl Rng {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) % bound
-    }
-
-    fn chance(&mut self, of_hundred: u64) -> bool {
-        self.below(100) < of_hundred
-    }
-}
 
 /// What went wrong.
 type Broken = String;
@@ -105,10 +92,7 @@ impl Shop {
                     Action::Look(look) => {
                         let found = (self.calm || !self.rng.chance(10)).then(|| self.look(&look));
                         // A look that would wait is answered later, with nothing new.
-                        if found
-                            .as_ref()
-                            .is_none_or(|found| found.more || found.next > look.from.unwrap_or(0))
-                        {
+                        if found.as_ref().is_none_or(|found| look.wait_ms == 0 || found.next > look.from) {
                             inputs.push(Input::Looked { look, found });
                         }
                     }
@@ -138,7 +122,7 @@ impl Shop {
 
     fn look(&self, look: &Look) -> Found {
         let end = u64::try_from(self.keys.len()).unwrap();
-        let from = look.from.unwrap_or(end);
+        let from = look.from;
         let next = (from + if end > 100 { 2_000 } else { 7 }).min(end);
         let records =
             (from..next).map(|offset| (offset, self.keys[usize::try_from(offset).unwrap()])).collect();
@@ -161,8 +145,7 @@ impl Shop {
     fn ask(&mut self, verdicts: Verdicts, take: Option<Take>) -> Option<Result<Worked, GroupError>> {
         self.next += 1;
         let ticket = Ticket(self.next);
-        let request =
-            WorkRequest { group: group(), consumer: None, topic: TOPIC, partitions: 1, verdicts, take };
+        let request = WorkRequest { group: group(), topic: TOPIC, partitions: 1, verdicts, take };
         self.step(Input::Request { ticket, request: GroupRequest::Work(request) });
         for _ in 0..300 {
             if let Some(answer) = self.replies.remove(&ticket) {
@@ -175,6 +158,15 @@ impl Shop {
             self.step(Input::Tick);
         }
         None
+    }
+
+    fn request(&mut self, request: GroupRequest) -> Result<GroupReply, GroupError> {
+        self.step(Input::Request { ticket: Ticket(0), request });
+        self.replies.remove(&Ticket(0)).unwrap_or(Err(GroupError::Unknown))
+    }
+
+    fn configure(&mut self, change: SettingsChange) {
+        self.request(GroupRequest::Configure { group: group(), topic: TOPIC, change }).unwrap();
     }
 
     /// Takes records, and checks that nobody else has them, or others of their keys.
@@ -240,6 +232,13 @@ impl Shop {
         }
     }
 
+    /// Sets another filter. Every record fits it, but the coordinator has to look anew.
+    fn change_filter(&mut self) {
+        let condition = Condition { header: None, equals: None, prefix: Some(self.next.to_string()) };
+        let change = SettingsChange { filter: Some(vec![condition]), ..SettingsChange::default() };
+        drop(self.request(GroupRequest::Configure { group: group(), topic: TOPIC, change }));
+    }
+
     fn live(&mut self) -> Result<(), Broken> {
         self.calm = false;
         for _ in 0..200 {
@@ -251,6 +250,7 @@ impl Shop {
                 }
                 10 => self.now += self.rng.below(40_000),
                 11 if self.rng.chance(30) => self.restart(),
+                11 => self.change_filter(),
                 _ => {}
             }
         }
@@ -293,7 +293,13 @@ impl Rng {
 fn run(seed: u64, weakened: &[Weakening]) -> Result<(), Broken> {
     let mut rng = Rng(seed ^ 0x5eed);
     let keys = (0..40).map(|_| Some(rng.below(6)).filter(|key| *key > 0)).collect();
-    Shop::new(seed, keys, weakened).live()
+    let mut shop = Shop::new(seed, keys, weakened);
+    if rng.chance(50) {
+        // The group has read in order before.
+        shop.request(commit(None, None, 4)).unwrap();
+        shop.finished.extend(0..=4);
+    }
+    shop.live()
 }
 
 #[test]
@@ -326,7 +332,7 @@ fn one_worker_holds_a_record_and_another_gets_the_next_at_once() {
     let mut shop = shop(&[None, None]);
     assert_eq!(shop.take(1).unwrap().taken[0].0.offset, 0);
     assert_eq!(shop.take(1).unwrap().taken[0].0.offset, 1);
-    assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::Records));
+    assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::Workers));
 }
 
 #[test]
@@ -446,24 +452,9 @@ fn an_old_receipt_is_refused_and_a_repeated_one_is_not() {
 fn a_group_reads_a_topic_in_one_way_at_a_time() {
     let mut shop = shop(&[None]);
     let taken = receipts(&shop.take(1).unwrap());
-    let place = TopicPartition { topic: TOPIC, partition: 0 };
-    let commit = GroupRequest::Commit {
-        reader: Reader::Group(group()),
-        consumer: None,
-        topic: place.topic,
-        partition: 0,
-        offset: 0,
-        member_epoch: None,
-        again: false,
-        instance: None,
-    };
-    let ask = |shop: &mut Shop, request: &GroupRequest| {
-        shop.step(Input::Request { ticket: Ticket(9_999), request: request.clone() });
-        shop.replies.remove(&Ticket(9_999)).unwrap()
-    };
-    assert_eq!(ask(&mut shop, &commit), Err(GroupError::Works));
+    assert_eq!(shop.request(commit(None, None, 0)), Err(GroupError::Works));
     shop.ask(Verdicts { done: taken, ..Verdicts::default() }, None);
-    assert_eq!(ask(&mut shop, &commit), Ok(GroupReply::Committed { offset: 0 }));
+    assert_eq!(shop.request(commit(None, None, 0)), Ok(GroupReply::Committed { offset: 0 }));
 }
 
 #[test]
@@ -497,7 +488,7 @@ fn who_only_waited_at_an_empty_topic_leaves_nothing_behind() {
     assert!(shop.groups.is_timed());
     // The look that still waits for a record ends.
     let place = TopicPartition { topic: TOPIC, partition: 0 };
-    let look = Look { place, from: Some(0), wait_ms: 5_000, group: group(), filter: vec![] };
+    let look = Look { place, from: 0, wait_ms: 5_000, group: group(), filter: vec![] };
     shop.step(Input::Looked { look, found: Some(Found::default()) });
     shop.step(Input::Tick);
     assert!(!shop.groups.is_timed());
@@ -509,10 +500,46 @@ fn what_the_log_says_of_a_group_is_not_forgotten_before_it_is_taken_back() {
     assert_eq!(shop.take(1).unwrap().taken, []);
     let place = TopicPartition { topic: TOPIC, partition: 0 };
     // Compaction left nothing of the first records, which are finished with that.
-    let look = Look { place, from: Some(0), wait_ms: 5_000, group: group(), filter: vec![] };
+    let look = Look { place, from: 0, wait_ms: 5_000, group: group(), filter: vec![] };
     shop.step(Input::Looked { look, found: Some(Found { next: 5, ..Found::default() }) });
     shop.step(Input::Tick);
-    shop.step(Input::Request { ticket: Ticket(9_999), request: commit(None, None, 9) });
+    shop.request(commit(None, None, 9)).unwrap();
     shop.restart();
     assert_eq!(shop.groups.places()[&group()][&place].finished, 9);
+}
+
+#[test]
+fn a_group_that_was_given_the_usual_settings_is_there_until_it_is_deleted() {
+    let mut shop = shop(&[]);
+    let is_there = |shop: &mut Shop| {
+        shop.step(Input::Tick);
+        shop.request(GroupRequest::Describe { group: group() }).is_ok()
+    };
+    while shop.start == 0 {
+        shop.configure(SettingsChange::default());
+        assert!(is_there(&mut shop));
+    }
+    shop.restart();
+    assert!(is_there(&mut shop), "the snapshot has it");
+    shop.request(GroupRequest::Delete { group: group() }).unwrap();
+    shop.restart();
+    assert!(!is_there(&mut shop));
+}
+
+#[test]
+fn a_worker_keeps_the_time_that_it_was_told_when_the_group_gets_less() {
+    let mut shop = shop(&[None]);
+    let renew = receipts(&shop.take(1).unwrap());
+    shop.configure(SettingsChange { ack_wait_ms: Some(1_000), ..SettingsChange::default() });
+    shop.ask(Verdicts { renew, ..Verdicts::default() }, None);
+    shop.now += 10_000;
+    assert_eq!(shop.take(1).unwrap().waiting_for, Some(WaitingFor::Workers));
+}
+
+#[test]
+fn the_failure_of_a_last_try_may_be_told_twice() {
+    let mut shop = shop(&[None]);
+    shop.configure(SettingsChange { max_attempts: Some(1), ..SettingsChange::default() });
+    let retry = receipts(&shop.take(1).unwrap()).repeat(2);
+    assert_eq!(shop.ask(Verdicts { retry, ..Verdicts::default() }, None), Some(Ok(Worked::default())));
 }
