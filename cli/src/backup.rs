@@ -129,8 +129,8 @@ async fn begin(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> 
     let topics = topics.collect();
     let mut groups = Vec::new();
     for group in admin.groups().await?.groups {
-        let positions = match admin.group(&group.group_id).await {
-            Ok(found) => found.partitions,
+        let (positions, work) = match admin.group(&group.group_id).await {
+            Ok(found) => (found.partitions, found.work.into_iter().map(Into::into).collect()),
             // It ended since.
             Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => continue,
             Err(error) => return Err(error.into()),
@@ -142,7 +142,7 @@ async fn begin(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> 
         });
         let name = GroupId::try_from(group.group_id.as_str());
         let name = name.map_err(|error| Failure::local(error.to_string()))?;
-        groups.push(SavedGroup { group: name, positions: positions.collect() });
+        groups.push(SavedGroup { group: name, positions: positions.collect(), work });
     }
     let mut manifest = Manifest::begin(cluster_id, topics, groups);
     manifest.only(&args.topics)?;

@@ -100,6 +100,12 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     for topic in &manifest.topics {
         create(&admin, topic, args.rf).await?;
     }
+    // Before the records: a group that begins with new ones would pass over them.
+    for group in &manifest.groups {
+        for settings in &group.work {
+            admin.set_group(group.group.as_str(), settings).await?;
+        }
+    }
     let again = || format!("`pubsub restore {}` goes on where it was", args.dir.display());
     fill_all(&client, &args, &manifest).await.map_err(|failure| failure.hint(again()))?;
     for topic in &manifest.topics {

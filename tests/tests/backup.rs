@@ -74,6 +74,9 @@ async fn save(dir: &Path) -> Source {
     busy.post(1, "", Content::of("application/octet-stream", [0, 255])).await.unwrap().expect(200);
     busy.publish_many(1, (2..500).map(Value::from)).await;
     commit(&busy, "readers", 199).await;
+    let settings = json!({"topic": several.name, "from": "latest", "filter": [{"equals": "key-7"}]});
+    let (url, settings) = (format!("{}/groups/workers", cluster.url(1)), Content::json(settings.to_string()));
+    Http::new().try_send("PATCH", &url, settings, Duration::from_secs(20)).await.unwrap().expect(200);
     for n in 0..30 {
         let body = json!({"key": format!("key-{n}"), "value": n}).to_string();
         several.post(1, "", Content::json(body)).await.unwrap().expect(200);
@@ -122,7 +125,7 @@ async fn a_cluster_that_was_saved_under_load_goes_on_elsewhere() {
     for _ in 0..2 {
         // The second time there is nothing left to do.
         let restored = done(&pubsub(&cluster, &["restore", saved, "-q", "-o", "json"]).await);
-        assert_eq!(restored["groups"], 1, "{restored}");
+        assert_eq!(restored["groups"], 2, "{restored}");
     }
     for name in &names {
         done(&pubsub(&cluster, &["check", name, "-q"]).await);
@@ -132,6 +135,9 @@ async fn a_cluster_that_was_saved_under_load_goes_on_elsewhere() {
     assert!(records.len() >= 500, "{} records", records.len());
     assert_eq!(contents(&records), source.records[..records.len()], "from the first one on, without a gap");
     assert_eq!(read_some(&cluster, &busy, "readers").await, 200, "the group goes on where it was");
+    let take = json!({"topic": names[1], "group_id": "workers"});
+    let taken = Http::new().post_json(&format!("{}/take", cluster.url(1)), &take).await.unwrap().expect(200);
+    assert_eq!(taken["records"][0]["key"], "key-7", "workers have their filter, and what waited for them");
 
     let described = async |name: &str| {
         Http::new().get(&format!("{}/admin/topics/{name}", cluster.url(1))).await.unwrap().expect(200)

@@ -3,6 +3,7 @@
 use crate::exit::Failure;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::{ClusterId, GroupId, Offset, TopicId};
+use pubsub_core::wire::work::GroupSettingsRequest;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::Write;
@@ -63,6 +64,9 @@ pub(crate) struct SavedLog {
 pub(crate) struct SavedGroup {
     pub(crate) group: GroupId,
     pub(crate) positions: Vec<SavedPosition>,
+    /// How its workers take single records, for each topic where they do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) work: Vec<GroupSettingsRequest>,
 }
 
 /// The same in one partition.
@@ -154,12 +158,13 @@ impl Manifest {
         Ok(())
     }
 
-    /// Leaves out positions in topics that are not there.
+    /// Leaves out positions and settings for topics that are not there.
     pub(super) fn drop_lost_positions(&mut self) {
         for group in &mut self.groups {
             group.positions.retain(|place| self.topics.iter().any(|topic| topic.name == place.topic));
+            group.work.retain(|work| self.topics.iter().any(|topic| topic.name == work.topic));
         }
-        self.groups.retain(|group| !group.positions.is_empty());
+        self.groups.retain(|group| !group.positions.is_empty() || !group.work.is_empty());
     }
 
     /// Returns all saved partitions with their topics.
