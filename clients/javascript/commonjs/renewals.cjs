@@ -1,9 +1,8 @@
 'use strict';
 
 const { refusedWith } = require('./errors.cjs');
-const { LIMITS } = require('./work.cjs');
 
-const LOOK_EVERY_MS = 1_000;
+const LOOK_EVERY_MS = 100;
 
 class Renewals {
   #work;
@@ -11,16 +10,15 @@ class Renewals {
   #held = new Map();
   #sending = Promise.resolve();
   #timer;
-  limits = LIMITS;
 
   constructor(work, workMaxMs) {
     this.#work = work.fork();
     this.#workMaxMs = workMaxMs;
   }
 
-  begin(receipt) {
+  begin(receipt, ackWaitMs) {
     const now = performance.now();
-    this.#held.set(receipt, { begun: now, renewed: now });
+    this.#held.set(receipt, { begun: now, renewed: now, everyMs: ackWaitMs / 3 });
     if (this.#held.size === 1) this.#wait();
   }
 
@@ -32,16 +30,16 @@ class Renewals {
   }
 
   #wait() {
-    const everyMs = this.limits.ackWaitMs / 3;
     clearTimeout(this.#timer);
     this.#timer = setTimeout(async () => {
       const now = performance.now();
-      if ([...this.#held.values()].some(({ renewed }) => now - renewed >= everyMs)) {
-        this.#sending = this.#renew(now, everyMs);
+      const due = [...this.#held.values()].find(({ renewed, everyMs }) => now - renewed >= everyMs);
+      if (due) {
+        this.#sending = this.#renew(now, due.everyMs);
         await this.#sending;
       }
       if (this.#held.size > 0) this.#wait();
-    }, Math.min(everyMs / 4, LOOK_EVERY_MS));
+    }, LOOK_EVERY_MS);
     /** @type {any} */ (this.#timer).unref?.();
   }
 

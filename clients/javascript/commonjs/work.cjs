@@ -1,18 +1,17 @@
 'use strict';
 
-const { OutcomeUnknown, Refused, refusedWith } = require('./errors.cjs');
+const { OutcomeUnknown, Refused } = require('./errors.cjs');
 const { MILLISECONDS, TEXT, WHOLE, checked, segment, shown } = require('./options.cjs');
 const { fromTaken } = require('./records.cjs');
 
 
 
 
-const LIMITS = { ackWaitMs: 30_000, maxAttempts: 10 };
 const ANSWER_SLACK_MS = 5_000;
 const REASON_MAX = 256;
 const DELAY = [(value) => Number(value) >= 0 && Number(value) <= 86_400_000, 'a number of milliseconds, a day at most'];
 const RECEIPTS = [(value) => typeof value === 'object' && Symbol.iterator in value, 'a list of records'];
-const VERDICT = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, reason: TEXT, delayMs: DELAY };
+const VERDICT = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, back: RECEIPTS, reason: TEXT, delayMs: DELAY };
 const WAIT = [(value) => MILLISECONDS[0](value) && Number(value) <= 55_000, 'a number of milliseconds, 55000 at most'];
 const TAKE = { maxRecords: WHOLE, waitMs: WAIT };
 
@@ -40,6 +39,7 @@ function failed(receipt, error) {
 class Work {
   #group;
   #consumer;
+  ackWaitMs = 0;
 
   constructor(transport, topic, group, consumer) {
     segment('topic', topic);
@@ -59,7 +59,8 @@ class Work {
     const asked = performance.now();
     const body = { consumer_id: this.#consumer, max_records: maxRecords, timeout_ms: Math.round(waitMs), ...toWire(said) };
     const reply = await this.#ask('/take', body, { patienceMs: waitMs + ANSWER_SLACK_MS });
-    const { records, refused = [] } = this.transport.parse(reply);
+    const { records, refused = [], ack_wait_ms: ackWaitMs } = this.transport.parse(reply);
+    this.ackWaitMs = Number(ackWaitMs);
     this.sayExpired(refused);
     if (records.length === 0 && performance.now() - asked < waitMs / 2) {
       await this.transport.passOver(reply.broker);
@@ -69,18 +70,8 @@ class Work {
 
   async ack(said, limits) {
     const body = toWire(said);
-    if ([body.done, body.retry, body.dead, body.renew].some((receipts) => receipts?.length)) await this.#ask('/ack', body, limits);
-  }
-
-  async limits() {
-    try {
-      const { work = [] } = await this.transport.json({ method: 'GET', path: `/groups/${segment('group', this.#group)}` });
-      const found = work.find((/** @type {any} */ one) => one.topic === this.topic);
-      return found ? { ackWaitMs: Number(found.ack_wait_ms), maxAttempts: Number(found.max_attempts) } : LIMITS;
-    } catch (error) {
-      if (refusedWith(error, ['GROUP_NOT_FOUND'])) return LIMITS;
-      throw error;
-    }
+    const lists = [body.done, body.retry, body.dead, body.renew, body.back];
+    if (lists.some((receipts) => receipts?.length)) await this.#ask('/ack', body, limits);
   }
 
   sayExpired(receipts) {
@@ -104,12 +95,13 @@ class Work {
 }
 
 function toWire(said) {
-  const { done, retry, dead, renew, reason, delayMs } = checked('ack', said, VERDICT);
+  const { done, retry, dead, renew, back, reason, delayMs } = checked('ack', said, VERDICT);
   return {
     done: done && receiptsOf(done),
     retry: retry && receiptsOf(retry),
     dead: dead && receiptsOf(dead),
     renew: renew && receiptsOf(renew),
+    back: back && receiptsOf(back),
     reason: reason && new TextDecoder().decode(new TextEncoder().encode(reason.slice(0, REASON_MAX))),
     delay_ms: delayMs === undefined ? undefined : Math.round(delayMs),
   };
@@ -122,7 +114,6 @@ function receiptsOf(records) {
     return receipt;
   });
 }
-exports.LIMITS = LIMITS;
 exports.WAIT = WAIT;
 exports.Retry = Retry;
 exports.Dead = Dead;

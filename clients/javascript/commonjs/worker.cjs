@@ -11,14 +11,12 @@ const { Dead, Retry, WAIT, Work, failed } = require('./work.cjs');
 const SIGNAL = [(value) => typeof value.aborted === 'boolean', 'an AbortSignal'];
 const COUNT = [(value) => WHOLE[0](value) && Number(value) > 0, 'a whole number from 1 on'];
 const OPTIONS = { concurrency: COUNT, workMaxMs: MILLISECONDS, waitMs: WAIT, signal: SIGNAL };
-const LIMITS_AGE_MAX_MS = 60_000;
 
 class Worker {
   #work;
   #handler;
   #options;
   #renewals;
-  #limitsUntil = -Infinity;
   #isEnding = false;
   #ended;
 
@@ -47,8 +45,6 @@ class Worker {
   }
 
   async #runLanes() {
-    await this.#learnLimits();
-    await this.#work.transport.learn();
     const lanes = Array.from({ length: Number(this.#options.concurrency) }, async () => {
       try {
         await this.#runLane();
@@ -68,10 +64,10 @@ class Worker {
     const work = this.#work.fork();
     let said;
     while (!this.#isStopping) {
-      await this.#learnLimits();
+      await work.transport.learn();
       const records = await work.take({ waitMs: this.#options.waitMs }, said);
       said = undefined;
-      for (const record of records) said = await this.#handle(record);
+      for (const record of records) said = await this.#handle(record, work.ackWaitMs);
     }
     try {
       if (said) await work.ack(said);
@@ -81,19 +77,10 @@ class Worker {
     }
   }
 
-  async #learnLimits() {
-    const now = performance.now();
-    if (now < this.#limitsUntil) return;
-    this.#limitsUntil = now + LIMITS_AGE_MAX_MS;
-    this.#renewals.limits = await this.#work.limits();
-  }
-
-  async #handle(record) {
-    const { receipt, attempt } = record;
-    if (this.#isStopping && attempt < this.#renewals.limits.maxAttempts) {
-      return { retry: [receipt], reason: 'the worker was stopping', delayMs: 0 };
-    }
-    this.#renewals.begin(receipt);
+  async #handle(record, ackWaitMs) {
+    const { receipt } = record;
+    if (this.#isStopping) return { back: [receipt] };
+    this.#renewals.begin(receipt, ackWaitMs);
     let said = { done: [receipt] };
     try {
       await this.#handler(record);

@@ -1,22 +1,20 @@
 // Telling brokers that records are still worked on, so that no other worker gets them.
 
 import { refusedWith } from './errors.js';
-import { LIMITS } from './work.js';
 
-/** It is looked so often whether anything is to be renewed. */
-const LOOK_EVERY_MS = 1_000;
+/** It is looked so often whether anything is to be renewed: a group may allow as little as a second. */
+const LOOK_EVERY_MS = 100;
 
 /** Renews the records that a worker has, each every third of the time in which it must be heard of. */
 export class Renewals {
   #work;
   #workMaxMs;
-  /** @type {Map<string, { begun: number, renewed: number }>} */
+  /** @type {Map<string, { begun: number, renewed: number, everyMs: number }>} */
   #held = new Map();
   /** The renewal that is under way. */
   #sending = Promise.resolve();
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
-  limits = LIMITS;
 
   /** @param {import('./work.js').Work} work @param {number} workMaxMs */
   constructor(work, workMaxMs) {
@@ -25,10 +23,10 @@ export class Renewals {
     this.#workMaxMs = workMaxMs;
   }
 
-  /** Renews a record from now on: it is worked on. @param {string} receipt */
-  begin(receipt) {
+  /** Renews a record from now on: it is worked on. @param {string} receipt @param {number} ackWaitMs */
+  begin(receipt, ackWaitMs) {
     const now = performance.now();
-    this.#held.set(receipt, { begun: now, renewed: now });
+    this.#held.set(receipt, { begun: now, renewed: now, everyMs: ackWaitMs / 3 });
     if (this.#held.size === 1) this.#wait();
   }
 
@@ -46,16 +44,16 @@ export class Renewals {
   }
 
   #wait() {
-    const everyMs = this.limits.ackWaitMs / 3;
     clearTimeout(this.#timer);
     this.#timer = setTimeout(async () => {
       const now = performance.now();
-      if ([...this.#held.values()].some(({ renewed }) => now - renewed >= everyMs)) {
-        this.#sending = this.#renew(now, everyMs);
+      const due = [...this.#held.values()].find(({ renewed, everyMs }) => now - renewed >= everyMs);
+      if (due) {
+        this.#sending = this.#renew(now, due.everyMs);
         await this.#sending;
       }
       if (this.#held.size > 0) this.#wait();
-    }, Math.min(everyMs / 4, LOOK_EVERY_MS));
+    }, LOOK_EVERY_MS);
     // In Node a timer keeps the process alive; in browsers it is a number.
     /** @type {any} */ (this.#timer).unref?.();
   }

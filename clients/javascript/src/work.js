@@ -1,6 +1,6 @@
 // Single records of a topic that the workers of a group share: taking them, and saying what became of them.
 
-import { OutcomeUnknown, Refused, refusedWith } from './errors.js';
+import { OutcomeUnknown, Refused } from './errors.js';
 import { MILLISECONDS, TEXT, WHOLE, checked, segment, shown } from './options.js';
 import { fromTaken } from './records.js';
 
@@ -22,13 +22,12 @@ import { fromTaken } from './records.js';
  * @property {Receipts} [retry] They failed, and are to be tried again.
  * @property {Receipts} [dead] They are hopeless, and are to be set aside.
  * @property {Receipts} [renew] They are still worked on.
+ * @property {Receipts} [back] They were not begun: they come again at once, and it was no try.
  * @property {string} [reason] Why, for `retry` and `dead`.
  * @property {number} [delayMs] For `retry`: after how long, a day at most. Otherwise it is 1 s, and four times as long after each
  *   further failure.
  */
 
-/** What workers need to know of a group's settings. */
-export const LIMITS = { ackWaitMs: 30_000, maxAttempts: 10 };
 /** How much longer than for records an answer is waited for: the group's coordinator may be away for 4 s. */
 const ANSWER_SLACK_MS = 5_000;
 /** Brokers keep so many bytes of a reason. */
@@ -37,7 +36,7 @@ const REASON_MAX = 256;
 const DELAY = [(value) => Number(value) >= 0 && Number(value) <= 86_400_000, 'a number of milliseconds, a day at most'];
 /** @type {import('./options.js').Kind} */
 const RECEIPTS = [(value) => typeof value === 'object' && Symbol.iterator in value, 'a list of records'];
-const VERDICT = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, reason: TEXT, delayMs: DELAY };
+const VERDICT = { done: RECEIPTS, retry: RECEIPTS, dead: RECEIPTS, renew: RECEIPTS, back: RECEIPTS, reason: TEXT, delayMs: DELAY };
 /** The longest wait that brokers take. @type {import('./options.js').Kind} */
 export const WAIT = [(value) => MILLISECONDS[0](value) && Number(value) <= 55_000, 'a number of milliseconds, 55000 at most'];
 const TAKE = { maxRecords: WHOLE, waitMs: WAIT };
@@ -77,6 +76,8 @@ export function failed(receipt, error) {
 export class Work {
   #group;
   #consumer;
+  /** How long a worker may be silent about the records that were taken last. */
+  ackWaitMs = 0;
 
   /** @param {Transport} transport @param {string} topic @param {string} group @param {string} [consumer] */
   constructor(transport, topic, group, consumer) {
@@ -104,7 +105,8 @@ export class Work {
     const asked = performance.now();
     const body = { consumer_id: this.#consumer, max_records: maxRecords, timeout_ms: Math.round(waitMs), ...toWire(said) };
     const reply = await this.#ask('/take', body, { patienceMs: waitMs + ANSWER_SLACK_MS });
-    const { records, refused = [] } = this.transport.parse(reply);
+    const { records, refused = [], ack_wait_ms: ackWaitMs } = this.transport.parse(reply);
+    this.ackWaitMs = Number(ackWaitMs);
     this.sayExpired(refused);
     if (records.length === 0 && performance.now() - asked < waitMs / 2) {
       // A broker that is stopping lets go of its workers.
@@ -120,19 +122,8 @@ export class Work {
    */
   async ack(said, limits) {
     const body = toWire(said);
-    if ([body.done, body.retry, body.dead, body.renew].some((receipts) => receipts?.length)) await this.#ask('/ack', body, limits);
-  }
-
-  /** Returns the group's settings for the topic. */
-  async limits() {
-    try {
-      const { work = [] } = await this.transport.json({ method: 'GET', path: `/groups/${segment('group', this.#group)}` });
-      const found = work.find((/** @type {any} */ one) => one.topic === this.topic);
-      return found ? { ackWaitMs: Number(found.ack_wait_ms), maxAttempts: Number(found.max_attempts) } : LIMITS;
-    } catch (error) {
-      if (refusedWith(error, ['GROUP_NOT_FOUND'])) return LIMITS;
-      throw error;
-    }
+    const lists = [body.done, body.retry, body.dead, body.renew, body.back];
+    if (lists.some((receipts) => receipts?.length)) await this.#ask('/ack', body, limits);
   }
 
   /** Tells a person of records whose workers said too late what became of them. @param {string[]} receipts */
@@ -165,12 +156,13 @@ export class Work {
 
 /** Returns what became of records as a broker takes it. @param {Verdict} said */
 function toWire(said) {
-  const { done, retry, dead, renew, reason, delayMs } = checked('ack', said, VERDICT);
+  const { done, retry, dead, renew, back, reason, delayMs } = checked('ack', said, VERDICT);
   return {
     done: done && receiptsOf(done),
     retry: retry && receiptsOf(retry),
     dead: dead && receiptsOf(dead),
     renew: renew && receiptsOf(renew),
+    back: back && receiptsOf(back),
     // The text of an error may hold half a character, which brokers refuse.
     reason: reason && new TextDecoder().decode(new TextEncoder().encode(reason.slice(0, REASON_MAX))),
     delay_ms: delayMs === undefined ? undefined : Math.round(delayMs),

@@ -29,8 +29,6 @@ const SIGNAL = [(value) => typeof value.aborted === 'boolean', 'an AbortSignal']
 const COUNT = [(value) => WHOLE[0](value) && Number(value) > 0, 'a whole number from 1 on'];
 /** @type {Record<keyof WorkOptions, import('./options.js').Kind>} */
 const OPTIONS = { concurrency: COUNT, workMaxMs: MILLISECONDS, waitMs: WAIT, signal: SIGNAL };
-/** The group's settings may change: they are read again so often. */
-const LIMITS_AGE_MAX_MS = 60_000;
 
 /** See the head of the file. */
 export class Worker {
@@ -38,7 +36,6 @@ export class Worker {
   #handler;
   #options;
   #renewals;
-  #limitsUntil = -Infinity;
   #isEnding = false;
   /** @type {Promise<void> | undefined} */
   #ended;
@@ -77,8 +74,6 @@ export class Worker {
   }
 
   async #runLanes() {
-    await this.#learnLimits();
-    await this.#work.transport.learn();
     const lanes = Array.from({ length: Number(this.#options.concurrency) }, async () => {
       try {
         await this.#runLane();
@@ -101,10 +96,10 @@ export class Worker {
     /** @type {Verdict | undefined} */
     let said;
     while (!this.#isStopping) {
-      await this.#learnLimits();
+      await work.transport.learn();
       const records = await work.take({ waitMs: this.#options.waitMs }, said);
       said = undefined;
-      for (const record of records) said = await this.#handle(record);
+      for (const record of records) said = await this.#handle(record, work.ackWaitMs);
     }
     try {
       if (said) await work.ack(said);
@@ -114,26 +109,16 @@ export class Worker {
     }
   }
 
-  async #learnLimits() {
-    const now = performance.now();
-    if (now < this.#limitsUntil) return;
-    // The other lanes need not ask too.
-    this.#limitsUntil = now + LIMITS_AGE_MAX_MS;
-    this.#renewals.limits = await this.#work.limits();
-  }
-
   /**
    * Has a record handled, and returns what is to be said of it.
    * @param {TakenRecord} record
+   * @param {number} ackWaitMs
    * @returns {Promise<Verdict | undefined>}
    */
-  async #handle(record) {
-    const { receipt, attempt } = record;
-    // Giving it back counts as a failure. If it was the last try that would set the record aside, and nobody had tried.
-    if (this.#isStopping && attempt < this.#renewals.limits.maxAttempts) {
-      return { retry: [receipt], reason: 'the worker was stopping', delayMs: 0 };
-    }
-    this.#renewals.begin(receipt);
+  async #handle(record, ackWaitMs) {
+    const { receipt } = record;
+    if (this.#isStopping) return { back: [receipt] };
+    this.#renewals.begin(receipt, ackWaitMs);
     /** @type {Verdict} */
     let said = { done: [receipt] };
     try {

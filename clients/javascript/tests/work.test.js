@@ -168,8 +168,7 @@ test('work that takes too long goes to others, and it is said', options, async (
 });
 
 for (const maxAttempts of [10, 1]) {
-  const what = maxAttempts > 1 ? 'gives back what it has not begun' : 'does not give back a last try, which would set the record aside';
-  test(`a worker that stops finishes what it has, and ${what}`, options, async () => {
+  test(`a worker that stops finishes what it has, and gives back what it has not begun (max_attempts ${maxAttempts})`, options, async () => {
     const topic = await topicOf(['at hand']);
     const group = groupOf(topic);
     await client.admin.alterGroup(group, topic, { max_attempts: maxAttempts });
@@ -185,15 +184,9 @@ for (const maxAttempts of [10, 1]) {
     await eventually('the other lane waits', async () => (await client.admin.group(group)).work[0].waiting_workers > 0);
     stop(false);
     await client.producer(topic).publish('late');
-    if (maxAttempts === 1) {
-      finish.set();
-      await stop();
-      assert.deepEqual([handled.sort(), await finished(topic)], [['at hand', 'late'], 2]);
-      return;
-    }
     await eventually('it is given back', async () => (await client.admin.group(group)).work[0].retries > 0);
     const [late] = await client.take(topic, group, { waitMs: 20_000 });
-    assert.deepEqual([late.value, late.attempt], ['late', 2]);
+    assert.deepEqual([late.value, late.attempt], ['late', 1], 'to be given back is no try');
     finish.set();
     await stop();
     assert.deepEqual([handled, await finished(topic)], [['at hand'], 1]);

@@ -19,6 +19,10 @@ export type Verdict = {
      */
     renew?: Receipts;
     /**
+     * They were not begun: they come again at once, and it was no try.
+     */
+    back?: Receipts;
+    /**
      * Why, for `retry` and `dead`.
      */
     reason?: string;
@@ -27,31 +31,6 @@ export type Verdict = {
      * further failure.
      */
     delayMs?: number;
-};
-/**
- * @template [T=any]
- * @typedef {import('./records.js').TakenRecord<T>} TakenRecord
- */
-/** @typedef {import('./transport.js').Transport} Transport */
-/**
- * Records that were taken, or their receipts.
- * @typedef {Iterable<TakenRecord | string>} Receipts
- */
-/**
- * What became of records.
- * @typedef {object} Verdict
- * @property {Receipts} [done] They are finished.
- * @property {Receipts} [retry] They failed, and are to be tried again.
- * @property {Receipts} [dead] They are hopeless, and are to be set aside.
- * @property {Receipts} [renew] They are still worked on.
- * @property {string} [reason] Why, for `retry` and `dead`.
- * @property {number} [delayMs] For `retry`: after how long, a day at most. Otherwise it is 1 s, and four times as long after each
- *   further failure.
- */
-/** What workers need to know of a group's settings. */
-export declare const LIMITS: {
-    ackWaitMs: number;
-    maxAttempts: number;
 };
 /** The longest wait that brokers take. @type {import('./options.js').Kind} */
 export declare const WAIT: import('./options.js').Kind;
@@ -80,6 +59,8 @@ export declare class Work {
     #private;
     transport: import("./transport.js").Transport;
     topic: string;
+    /** How long a worker may be silent about the records that were taken last. */
+    ackWaitMs: number;
     /** @param {Transport} transport @param {string} topic @param {string} group @param {string} [consumer] */
     constructor(transport: Transport, topic: string, group: string, consumer?: string);
     /** Returns the same with a transport that picks brokers on its own. */
@@ -103,11 +84,6 @@ export declare class Work {
         patienceMs?: number;
         deadlineMs?: number;
     }): Promise<void>;
-    /** Returns the group's settings for the topic. */
-    limits(): Promise<{
-        ackWaitMs: number;
-        maxAttempts: number;
-    }>;
     /** Tells a person of records whose workers said too late what became of them. @param {string[]} receipts */
     sayExpired(receipts: string[]): void;
     /** @param {string} line */

@@ -25,9 +25,6 @@ def ahead(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 @pytest.fixture(scope="session")
 def shared() -> Iterator[Cluster]:
     cluster = Cluster()
-    # Brokers hand out single records at once only if none has been started twice by then. Tests kill some.
-    with Client(cluster.urls) as client:
-        client.take(new_topic(client), "first", wait=0)
     yield cluster
     cluster.close()
 

@@ -191,17 +191,10 @@ def test_a_worker_that_stops_finishes_what_it_has_and_gives_back_what_it_has_not
         eventually("the other lane waits", lambda: work_of(client, topic)["waiting_workers"] or None)
         stop.set()
         client.producer(topic).publish("late")
-        if max_attempts == 1:
-            finish.set()
-            all_finished(client, topic, 2)
-        else:
-            eventually("it is given back", lambda: work_of(client, topic)["retries"] or None)
-            [late] = client.take(topic, group_of(topic), wait=20.0)
-            assert (late.value, late.attempt) == ("late", 2)
-            finish.set()
-    if max_attempts == 1:
-        assert sorted(handled) == ["at hand", "late"], "to give back the last try would set the record aside"
-        return
+        eventually("it is given back", lambda: work_of(client, topic)["retries"] or None)
+        [late] = client.take(topic, group_of(topic), wait=20.0)
+        assert (late.value, late.attempt) == ("late", 1), "to be given back is no try"
+        finish.set()
     assert (handled, finished(client, topic)) == (["at hand"], 1)
     client.ack(topic, group_of(topic), done=[late])
     assert finished(client, topic) == 2
@@ -247,6 +240,9 @@ def test_records_are_taken_and_acknowledged_one_by_one(client: Client, topic: st
     taken = client.take(topic, group, max_records=3)
     assert [(record.value, record.offset, record.attempt) for record in taken] == [(0, 0, 1), (1, 1, 1), (2, 2, 1)]
     assert client.take(topic, group, wait=0) == []
+    client.ack(topic, group, back=taken)
+    taken = client.take(topic, group, max_records=3)
+    assert [record.attempt for record in taken] == [1, 1, 1]
     client.ack(topic, group, renew=taken)
     client.ack(topic, group, done=[taken[0], taken[1].receipt])
     client.ack(topic, group, done=taken[:2])

@@ -185,12 +185,14 @@ class Client:
         retry: Receipts = (),
         dead: Receipts = (),
         renew: Receipts = (),
+        back: Receipts = (),
         reason: Optional[str] = None,
         delay: Optional[float] = None,
     ) -> None:
-        """Say what became of records that were taken: they are done, are to be tried again (after `delay` seconds), are hopeless, or are
-        still worked on. Raises ReceiptExpired for those that others have by now. Saying it again changes nothing."""
-        said = Verdict({"done": done, "retry": retry, "dead": dead, "renew": renew}, reason, delay)
+        """Say what became of records that were taken: they are done, are to be tried again (after `delay` seconds), are hopeless, are
+        still worked on, or were not begun and go back. Raises ReceiptExpired for those that others have by now.
+        Saying it again changes nothing."""
+        said = Verdict({"done": done, "retry": retry, "dead": dead, "renew": renew, "back": back}, reason, delay)
         run(Work(self._transport, topic, group).ack(said), self._http)
 
     def close(self) -> None:
@@ -317,11 +319,12 @@ class AsyncClient:
         retry: Receipts = (),
         dead: Receipts = (),
         renew: Receipts = (),
+        back: Receipts = (),
         reason: Optional[str] = None,
         delay: Optional[float] = None,
     ) -> None:
         """As `Client.ack`."""
-        said = Verdict({"done": done, "retry": retry, "dead": dead, "renew": renew}, reason, delay)
+        said = Verdict({"done": done, "retry": retry, "dead": dead, "renew": renew, "back": back}, reason, delay)
         await run_async(Work(self._transport, topic, group).ack(said), self._http)
 
     async def close(self) -> None:

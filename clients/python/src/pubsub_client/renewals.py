@@ -8,11 +8,11 @@ from dataclasses import dataclass
 
 from .errors import PubsubError, ReceiptExpired
 from .steps import Beside, Pause, Steps, Turn
-from .work import Limits, Verdict, Work
+from .work import Verdict, Work
 
 _LOG = logging.getLogger("pubsub_client")
-#: It is looked so often, in seconds, whether anything is to be renewed.
-_LOOK_EVERY = 1.0
+#: It is looked so often, in seconds, whether anything is to be renewed: a group may allow as little as a second.
+_LOOK_EVERY = 0.1
 
 
 @dataclass
@@ -21,6 +21,7 @@ class _Held:
 
     begun: float
     renewed: float
+    interval: float
 
 
 class Renewals(Beside):
@@ -33,12 +34,11 @@ class Renewals(Beside):
         self._held: dict[str, _Held] = {}
         self._sending = Turn()
         self._ended = False
-        self.limits = Limits()
 
-    def begin(self, receipt: str) -> None:
+    def begin(self, receipt: str, ack_wait: float) -> None:
         """Renew a record from now on: it is worked on."""
         now = time.monotonic()
-        self._held[receipt] = _Held(now, now)
+        self._held[receipt] = _Held(now, now, ack_wait / 3)
 
     def end(self, receipt: str, failed: bool) -> Steps[bool]:
         """Stop to renew a record; return whether it still was this worker's, as far as known."""
@@ -56,13 +56,13 @@ class Renewals(Beside):
 
     def steps(self) -> Steps[None]:
         while not self._ended:
-            interval = self.limits.ack_wait / 3
-            yield Pause(min(interval / 4, _LOOK_EVERY))
+            yield Pause(_LOOK_EVERY)
             now = time.monotonic()
-            if any(now - held.renewed >= interval for held in list(self._held.values())):
+            due = [held.interval for held in list(self._held.values()) if now - held.renewed >= held.interval]
+            if due:
                 yield self._sending
                 try:
-                    yield from self._renew(now, interval)
+                    yield from self._renew(now, min(due))
                 finally:
                     self._sending.give_back()
 

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from typing import Any, Iterable, Mapping, Optional, Union
 
 from . import checks
-from .errors import GroupNotFound, OutcomeUnknown, Refused
+from .errors import OutcomeUnknown, Refused
 from .options import WAIT_MAX
 from .records import TakenRecord
 from .steps import Steps
-from .transport import Reply, Request, Transport, segment
+from .transport import Reply, Request, Transport
 
 #: Records that were taken, or what brokers know them by.
 Receipts = Iterable[Union[TakenRecord, str]]
@@ -47,7 +47,7 @@ class Dead(Exception):
 class Verdict:
     """What became of records."""
 
-    #: By `done`, `retry`, `dead` and `renew`.
+    #: By `done`, `retry`, `dead`, `renew` and `back`.
     records: Mapping[str, Receipts]
     #: Why, for `retry` and `dead`.
     reason: Optional[str] = None
@@ -79,15 +79,6 @@ class Verdict:
         return wire
 
 
-@dataclass(frozen=True)
-class Limits:
-    """What workers need to know of a group's settings."""
-
-    #: How long a worker may be silent about a record, in seconds.
-    ack_wait: float = 30.0
-    max_attempts: int = 10
-
-
 class Work:
     """The steps of working on one topic for a group."""
 
@@ -98,6 +89,8 @@ class Work:
         self.topic = topic
         self.group = group
         self._consumer = consumer
+        #: How long a worker may be silent about the records that were taken last, in seconds.
+        self.ack_wait = 0.0
 
     def fork(self) -> "Work":
         """Return the same with a transport that picks brokers on its own."""
@@ -113,6 +106,7 @@ class Work:
         asked = time.monotonic()
         reply = yield from self._ask("/take", {**query, **(said.wire() if said else {})}, patience=wait + _ANSWER_SLACK)
         answer = reply.json()
+        self.ack_wait = answer["ack_wait_ms"] / 1000
         self.tell_expired(answer.get("refused") or [])
         if not answer["records"] and time.monotonic() - asked < wait / 2:
             # A broker that is stopping lets go of its workers.
@@ -124,17 +118,6 @@ class Work:
         body = said.wire()
         if any(body.get(name) for name in said.records):
             yield from self._ask("/ack", body, patience, deadline=patience)
-
-    def limits(self) -> Steps[Limits]:
-        """Return the group's settings for the topic."""
-        try:
-            group = yield from self.transport.json(Request("GET", f"/groups/{segment(self.group)}"))
-        except GroupNotFound:
-            return Limits()
-        for work in group.get("work") or []:
-            if work["topic"] == self.topic:
-                return Limits(work["ack_wait_ms"] / 1000, work["max_attempts"])
-        return Limits()
 
     def tell_expired(self, receipts: Iterable[str]) -> None:
         """Tell of records whose workers said too late what became of them."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
-import time
 from typing import Callable, Optional
 
 import httpx
@@ -25,8 +24,6 @@ from .transport import Transport
 from .work import Dead, Retry, Verdict, Work
 
 _LOG = logging.getLogger("pubsub_client")
-#: The group's settings may change: they are read again after so many seconds.
-_LIMITS_AGE_MAX = 60.0
 
 
 class WorkerCore:
@@ -44,7 +41,6 @@ class WorkerCore:
         self._work = Work(transport, topic, group, own_name())
         self._handler = handler
         self.renewals = Renewals(self._work, settings.work_max)
-        self._limits_until = 0.0
         self._ending = False
 
     @property
@@ -61,21 +57,16 @@ class WorkerCore:
         self.failure = self.failure or error
         self._ending = True
 
-    def prepare(self) -> Steps[None]:
-        """Learn what there is to know before the first record."""
-        yield from self._learn_limits()
-        yield from self._work.transport.learn()
-
     def lane(self) -> Steps[None]:
         """Take records and have them handled, one at a time, until the worker is to stop."""
         work = self._work.fork()
         said: Optional[Verdict] = None
         while not self.is_stopping:
-            yield from self._learn_limits()
+            yield from work.transport.learn()
             records = yield from work.take(1, self.settings.wait, said)
             said = None
             for record in records:
-                said = yield from self._handle(record)
+                said = yield from self._handle(record, work.ack_wait)
         if said:
             yield from self._say_last(work, said)
 
@@ -85,19 +76,11 @@ class WorkerCore:
         except ReceiptExpired as error:
             work.tell_expired(error.receipts)
 
-    def _learn_limits(self) -> Steps[None]:
-        now = time.monotonic()
-        if now >= self._limits_until:
-            # The other lanes need not ask too.
-            self._limits_until = now + _LIMITS_AGE_MAX
-            self.renewals.limits = yield from self._work.limits()
-
-    def _handle(self, record: TakenRecord) -> Steps[Optional[Verdict]]:
+    def _handle(self, record: TakenRecord, ack_wait: float) -> Steps[Optional[Verdict]]:
         """Have a record handled, and return what is to be said of it."""
-        # Giving it back counts as a failure. If it was the last try that would set the record aside, and nobody had tried.
-        if self.is_stopping and record.attempt < self.renewals.limits.max_attempts:
-            return Verdict({"retry": [record.receipt]}, "the worker was stopping", delay=0.0)
-        self.renewals.begin(record.receipt)
+        if self.is_stopping:
+            return Verdict({"back": [record.receipt]})
+        self.renewals.begin(record.receipt, ack_wait)
         outcome = yield Call(lambda: self._handler(record))
         error = outcome.error if isinstance(outcome, Raised) else None
         if error is not None:
@@ -134,7 +117,6 @@ def work(core: WorkerCore, http: httpx.Client) -> None:
     lanes: list[threading.Event] = []
     core.block.enter()
     try:
-        run(core.prepare(), http)
         core.renewals.start(http)
         for number in range(core.settings.workers):
             ended = threading.Event()
@@ -164,7 +146,6 @@ async def work_async(core: WorkerCore, http: httpx.AsyncClient) -> None:
     lanes: list[asyncio.Task[None]] = []
     core.block.enter_async()
     try:
-        await run_async(core.prepare(), http)
         core.renewals.start_async(http)
         lanes = [asyncio.ensure_future(lane()) for _ in range(core.settings.workers)]
         await asyncio.wait(lanes)
