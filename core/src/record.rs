@@ -139,6 +139,10 @@ fn crc(bytes: &[u8]) -> u32 {
     u32::try_from(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes)).expect("32 bits")
 }
 
+/// Where in its batch a record starts.
+#[derive(Clone, Copy, Debug)]
+pub struct RecordStart(usize);
+
 impl Batch {
     /// Checks header, checksum, limits and every frame of the batch at the start of `bytes`, and takes exactly its bytes.
     /// Compressed frames are not looked into: [`Batch::plain`] checks them.
@@ -269,18 +273,24 @@ impl Batch {
 
     /// Iterates over the records of a plain batch in order; another one has none to borrow, see [`Batch::plain`].
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        self.starts().map(|start| self.record_at(start))
+    }
+
+    /// As [`Batch::records`], of where they start: for who comes back to single ones.
+    pub fn starts(&self) -> impl Iterator<Item = RecordStart> {
         let mut at = HEADER_BYTES;
-        let base_timestamp = u64_at(&self.bytes, 20).cast_signed();
         let count = if self.is_plain() { self.count() } else { 0 };
         debug_assert!(self.is_plain() || self.is_gap(), "the records of a packed batch were asked for");
         (0..count).map(move |_| {
-            let record = self.record_at(at, base_timestamp);
+            let start = RecordStart(at);
             at += 4 + u32_at(&self.bytes, at) as usize;
-            record
+            start
         })
     }
 
-    fn record_at(&self, at: usize, base_timestamp: i64) -> Record<'_> {
+    /// Returns the record at one of this batch's own [`Batch::starts`].
+    pub fn record_at(&self, RecordStart(at): RecordStart) -> Record<'_> {
+        let base_timestamp = u64_at(&self.bytes, 20).cast_signed();
         let end = at + 4 + u32_at(&self.bytes, at) as usize;
         let kind = self.bytes[at + 12];
         let key_end = at + FRAME_BYTES + u32_at(&self.bytes, at + 13) as usize;

@@ -3,9 +3,10 @@
 
 use http::HeaderValue;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::record::{Batch, Record};
+use pubsub_core::record::{Batch, Record, RecordStart};
 use pubsub_core::wire::client::{HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -63,9 +64,38 @@ impl Page {
     }
 }
 
+/// A page whose records are found by their offsets, without a walk through a batch of thousands for each.
+pub(crate) struct Indexed {
+    /// What it says something about: a record of these that it lacks is not in the log any more.
+    pub(crate) reach: Range<Offset>,
+    batches: Vec<Batch>,
+    /// Of each record the offset, the index of the batch, and the place in that.
+    starts: Vec<(Offset, usize, RecordStart)>,
+}
+
+impl From<Page> for Indexed {
+    fn from(page: Page) -> Self {
+        let (reach, mut starts) = (page.from..page.end(), Vec::new());
+        for (index, batch) in page.batches.iter().enumerate() {
+            let all = batch.starts().map(|start| (batch.record_at(start).offset, index, start));
+            starts.extend(all.filter(|(offset, ..)| reach.contains(offset)));
+        }
+        Self { reach, batches: page.batches, starts }
+    }
+}
+
+impl Indexed {
+    /// Returns the record with this offset.
+    pub(crate) fn record(&self, offset: Offset) -> Option<Record<'_>> {
+        let found = self.starts.binary_search_by_key(&offset, |(offset, ..)| *offset).ok()?;
+        let (_, index, start) = self.starts[found];
+        Some(self.batches[index].record_at(start))
+    }
+}
+
 struct Read {
     place: TopicPartition,
-    page: Arc<Page>,
+    page: Arc<Indexed>,
     at: Instant,
 }
 
@@ -75,17 +105,15 @@ pub(crate) struct Pages(Mutex<VecDeque<Read>>);
 
 impl Pages {
     /// Returns a page that reaches over a record.
-    pub(crate) fn find(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Page>> {
+    pub(crate) fn find(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
         let mut pages = self.0.lock().expect("no holder of this lock panics");
         pages.retain(|read| read.at.elapsed() < REMEMBERED);
-        let found = pages
-            .iter()
-            .find(|read| read.place == place && (read.page.from..read.page.end()).contains(&offset));
+        let found = pages.iter().find(|read| read.place == place && read.page.reach.contains(&offset));
         found.map(|read| Arc::clone(&read.page))
     }
 
     /// Remembers one.
-    pub(crate) fn keep(&self, place: TopicPartition, page: &Arc<Page>) {
+    pub(crate) fn keep(&self, place: TopicPartition, page: &Arc<Indexed>) {
         if page.batches.iter().map(|batch| batch.bytes().len()).sum::<usize>() > PAGE_BYTES_MAX {
             return;
         }

@@ -3,10 +3,11 @@
 use super::Taking;
 use crate::http::read::json::{Layout, write_number, write_record, write_string};
 use crate::http::read::reading::{Cursor, PATIENCE, Reading};
-use crate::http::serve::page::Page;
+use crate::http::serve::page::Indexed;
 use pubsub_core::group::work::{Receipt, Verdicts, Worked};
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
+use pubsub_core::record::Record;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -36,21 +37,12 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<u8>,
                 break;
             };
             let before = wanted.len();
-            for record in page.records() {
-                while let Some((receipt, _)) = wanted.pop_front_if(|(next, _)| next.offset < record.offset) {
-                    others.gone.push(receipt);
+            while let Some((receipt, attempt)) = wanted.pop_front_if(|(next, _)| next.offset < page.reach.end)
+            {
+                match page.record(receipt.offset) {
+                    Some(record) => write(&mut out, receipt, attempt, &record),
+                    None => others.gone.push(receipt),
                 }
-                if let Some((receipt, attempt)) =
-                    wanted.pop_front_if(|(next, _)| next.offset == record.offset)
-                {
-                    write(&mut out, receipt, attempt, |out| {
-                        write_record(out, receipt.partition, &record, Layout::Document);
-                    });
-                }
-            }
-            // What a page reaches over and does not have is not in the log any more.
-            while let Some((receipt, _)) = wanted.pop_front_if(|(next, _)| next.offset < page.end()) {
-                others.gone.push(receipt);
             }
             if wanted.len() == before {
                 // This replica does not have it yet.
@@ -64,7 +56,7 @@ pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<u8>,
 
 /// Returns a page that begins with a record, or has it: from memory if there is one. One that is read reaches further than to what
 /// is wanted now.
-async fn page(taking: &Taking, first: Receipt, last: Offset, bytes_max: usize) -> Option<Arc<Page>> {
+async fn page(taking: &Taking, first: Receipt, last: Offset, bytes_max: usize) -> Option<Arc<Indexed>> {
     let place = TopicPartition { topic: taking.topic.id, partition: first.partition };
     if let Some(page) = taking.app.pages.find(place, first.offset) {
         return Some(page);
@@ -78,18 +70,18 @@ async fn page(taking: &Taking, first: Receipt, last: Offset, bytes_max: usize) -
         ..Reading::of(&taking.app, &taking.topic, &taking.whole.headers)
     };
     let cursor = Cursor { partition: first.partition, from: first.offset, committed: -1 };
-    let page = Arc::new(reading.page(cursor, Instant::now() + PATIENCE).await.ok()?);
+    let page = Arc::new(Indexed::from(reading.page(cursor, Instant::now() + PATIENCE).await.ok()?));
     taking.app.pages.keep(place, &page);
     Some(page)
 }
 
-fn write(out: &mut Vec<u8>, receipt: Receipt, attempt: u32, record: impl FnOnce(&mut Vec<u8>)) {
+fn write(out: &mut Vec<u8>, receipt: Receipt, attempt: u32, record: &Record<'_>) {
     out.extend_from_slice(if out.is_empty() { b"{\"receipt\":" } else { b",{\"receipt\":" });
     write_string(out, &receipt.to_string());
     out.extend_from_slice(b",\"attempt\":");
     write_number(out, attempt.into());
     let start = out.len();
-    record(out);
+    write_record(out, receipt.partition, record, Layout::Document);
     // The record's members go on in the same object.
     out[start] = b',';
 }
