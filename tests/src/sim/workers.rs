@@ -45,6 +45,8 @@ pub struct Workers {
     perhaps: BTreeSet<Offset>,
     /// Set aside.
     dead: BTreeSet<Offset>,
+    /// Whether they still fail and vanish. While they do, pauses between tries may add up to more than [`FINISH_MS`].
+    fallible: bool,
 }
 
 impl Workers {
@@ -87,6 +89,7 @@ impl Workers {
 impl World {
     /// Publishes so many records, with a few keys.
     pub(crate) fn begin_work(&mut self, records: usize) {
+        self.workers.fallible = true;
         self.workers.keys = (0..records).map(|_| Some(self.rng.below(8)).filter(|key| *key > 1)).collect();
     }
 
@@ -107,9 +110,9 @@ impl World {
         let (mut verdicts, mut asked) = (Verdicts::default(), Asked::Other);
         match self.rng.below(20) {
             0 => verdicts.dead.push(receipt),
-            1..=3 => verdicts.retry.push(receipt),
+            1..=3 if self.workers.fallible => verdicts.retry.push(receipt),
             // It vanishes with the record.
-            4 => return,
+            4 if self.workers.fallible => return,
             _ => {
                 verdicts.done.push(receipt);
                 self.workers.perhaps.insert(receipt.offset);
@@ -195,11 +198,12 @@ impl World {
         Found { log_start: 0, next, more: next < end, records }
     }
 
-    /// Lets workers go on until every record has ended.
+    /// Lets workers go on, without further failures, until every record has ended.
     ///
     /// # Errors
     /// [`super::world::Stop`] if an invariant broke, V1 if it takes too long.
     pub(crate) fn finish_work(&mut self) -> Flow {
+        self.workers.fallible = false;
         let done = self.run_until(FINISH_MS, |world| {
             if world.rng.below(5) == 0 {
                 world.random_worker();
