@@ -14,6 +14,7 @@ use pubsub_client::transport::{Request, Transport, TransportConfig};
 use pubsub_core::wire::admin::CreateTopicRequest;
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -78,7 +79,7 @@ struct Cluster {
 
 /// Runs a cluster until Ctrl-C or SIGTERM.
 pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
-    let plan = prepare(&args)?;
+    let (plan, _kafka_claim) = prepare(&args)?;
     let secret = secret(&plan.secret_file())?;
     let executable = std::env::current_exe()
         .map_err(|error| Failure::local(format!("can't find this program's own file: {error}")))?;
@@ -105,7 +106,8 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     outcome
 }
 
-fn prepare(args: &LocalArgs) -> Result<LocalPlan, Failure> {
+/// Returns what to run, and the claim on Kafka's usual ports that is to be held meanwhile.
+fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> {
     // Children run in the same directory, but the paths that are printed should work anywhere.
     let data = std::path::absolute(&args.data)
         .map_err(|error| Failure::local(format!("can't use {}: {error}", args.data.display())))?;
@@ -118,16 +120,6 @@ fn prepare(args: &LocalArgs) -> Result<LocalPlan, Failure> {
         kafka_port_base: args.kafka_port_base,
         discovery_port: args.discovery_port,
     };
-    if args.kafka_port_base.is_none() {
-        let spoken = LocalPlan { kafka_port_base: Some(KAFKA_PORT_BASE), ..plan.clone() };
-        // Nobody asked for it, so that it may be missing.
-        match spoken.busy_ports() {
-            Ok(busy) if busy.iter().all(|port| port.option != KAFKA_OPTION) => plan = spoken,
-            Ok(_) | Err(_) => {
-                say(&format!("the ports for Kafka clients are taken; going on without ({KAFKA_OPTION})"))
-            }
-        }
-    }
     let busy = plan.busy_ports().map_err(Failure::usage)?;
     if !busy.is_empty() {
         return Err(busy_failure(&busy));
@@ -137,7 +129,28 @@ fn prepare(args: &LocalArgs) -> Result<LocalPlan, Failure> {
             .hint("name another place with --data DIR")
     })?;
     plan.founders = founders(&plan)?;
-    Ok(plan)
+    let kafka_claim = match plan.kafka_port_base {
+        Some(_) => None,
+        None => claim_kafka_ports(&mut plan),
+    };
+    if plan.kafka_port_base.is_none() {
+        say(&format!("the ports for Kafka clients are taken; going on without ({KAFKA_OPTION})"));
+    }
+    Ok((plan, kafka_claim))
+}
+
+/// Adds Kafka's usual ports to the plan, unless something else has them.
+///
+/// They look free also while another cluster's brokers are starting or dead. So the UDP port of the same number serves as a lock
+/// among clusters: one process can have it, and loses it however it ends.
+fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
+    let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, KAFKA_PORT_BASE + 1)).ok()?;
+    let spoken = LocalPlan { kafka_port_base: Some(KAFKA_PORT_BASE), ..plan.clone() };
+    if !spoken.busy_ports().ok()?.is_empty() {
+        return None;
+    }
+    *plan = spoken;
+    Some(claim)
 }
 
 fn busy_failure(busy: &[BusyPort]) -> Failure {

@@ -166,7 +166,7 @@ impl LocalPlan {
         ];
         if let Some(base) = self.kafka_port_base {
             env.push(("PUBSUB_KAFKA_PORT", (u32::from(base) + id).to_string()));
-            // Another cluster that starts at the same moment may be quicker.
+            // Another program may take the port before the broker does.
             env.push(("PUBSUB_KAFKA_IF_FREE", "true".to_owned()));
         }
         ChildPlan {

@@ -1,4 +1,4 @@
-//! Files that are published and read back, through a real broker.
+//! `pubsub local`, and files that are published and read back through it.
 #![allow(clippy::unwrap_used)]
 
 use base64::Engine;
@@ -6,16 +6,18 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Write};
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 /// `pubsub local` with one broker.
 struct Cluster {
     process: Child,
     /// Open until the end: without a reader the program would end by itself.
     _output: Lines<BufReader<ChildStdout>>,
+    /// What it told its user to try.
+    greeting: Vec<String>,
     url: String,
     dir: TempDir,
 }
@@ -23,8 +25,8 @@ struct Cluster {
 impl Cluster {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [clients, peers, discovery] = ports.map(|port| port.local_addr().unwrap().port());
+        let ports = [(); 3].map(|()| reserved_port());
+        let [clients, peers, discovery] = ports.each_ref().map(|port| port.local_addr().unwrap().port());
         let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
         command.args(["local", "--brokers", "1", "--topic", "", "--data"]).arg(dir.path().join("data"));
         command.args(["--port-base", &(clients - 1).to_string()]);
@@ -32,11 +34,10 @@ impl Cluster {
         command.args(["--discovery-port", &discovery.to_string()]);
         let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        assert!(
-            lines.by_ref().any(|line| line.unwrap().starts_with("All brokers are ready")),
-            "it does not start"
-        );
-        Self { process, _output: lines, url: format!("http://127.0.0.1:{clients}"), dir }
+        let said = lines.by_ref().map(Result::unwrap);
+        let greeting: Vec<String> = said.take_while(|line| !line.starts_with("Ctrl-C stops")).collect();
+        assert!(greeting.iter().any(|line| line.starts_with("All brokers are ready")), "it does not start");
+        Self { process, _output: lines, greeting, url: format!("http://127.0.0.1:{clients}"), dir }
     }
 
     fn file(&self, name: &str, bytes: &[u8]) -> PathBuf {
@@ -90,8 +91,26 @@ impl Drop for Cluster {
     }
 }
 
+/// Binds without listening: Linux gives the port to nobody who asks for any, but lets a broker that names it listen.
+fn reserved_port() -> TcpSocket {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.set_reuseaddr(true).unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    socket
+}
+
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
+}
+
+#[test]
+fn clusters_that_start_together_all_run_and_no_two_name_the_same_port_for_kafka() {
+    let starting = [(); 6].map(|()| std::thread::spawn(Cluster::start));
+    let clusters = starting.map(|thread| thread.join()).map(Result::unwrap);
+    let said = clusters.iter().flat_map(|cluster| &cluster.greeting);
+    let offers: Vec<&String> = said.filter(|line| line.contains("Kafka")).collect();
+    // None, if another program has the port.
+    assert!(offers.len() <= 1, "{offers:?}");
 }
 
 #[test]
