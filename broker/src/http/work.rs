@@ -62,6 +62,7 @@ pub(crate) async fn take(State(app): State<App>, call: Call) -> ApiResult<Respon
         found => found?,
     };
     app.allow_work(&topic).await?;
+    dead::require_place(&app, &topic, &request.group_id).await?;
     let wait = Duration::from_millis(timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT).min(POLL_WAIT_MS_MAX));
     let taking = Taking {
         app,

@@ -94,3 +94,20 @@ async fn a_worker_is_told_how_long_it_has() {
     publish(&topic, 1).await;
     assert_eq!(group.take(2, 1, 10_000).await["ack_wait_ms"], 7_000);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_whose_name_leaves_no_room_for_dead_letters_is_worked_on_once_they_have_a_place() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, &"x".repeat(236), "rf=3").await;
+    assert_eq!(topic.name.len(), 245);
+    let group = Group::of(&topic);
+    publish(&topic, 1).await;
+    for settings in [json!({"max_attempts": 3}), json!({"dead_letter_topic": unique("hopeless")})] {
+        let refusal = group.send(2, "POST", "/take", json!({})).await.expect(422);
+        assert!(refusal["detail"].to_string().contains("dead_letter_topic"), "{refusal}");
+        group.set(settings).await;
+    }
+    let taken = group.take(2, 1, 10_000).await;
+    group.ack(3, json!({"dead": receipts(&taken)})).await.expect(200);
+    group.finishes(0).await;
+}

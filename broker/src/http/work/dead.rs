@@ -1,18 +1,22 @@
 //! Records that were given up: each is copied to the topic of its kind, with the reason, before it counts as finished.
 
+use super::COORDINATOR_WAIT;
 use crate::broker::Broker;
 use crate::groups::Grave;
 use crate::groups::look::DEAD_GROUP_HEADER;
 use crate::http::admin::create::make_inside;
 use crate::http::read::reading::{Cursor, PATIENCE, Reading};
 use crate::http::serve::App;
+use crate::http::serve::coordinator::unexpected_reply;
 use crate::http::serve::error::{ApiError, ApiResult};
 use crate::http::serve::topics::Topic;
 use futures::StreamExt;
 use http::HeaderMap;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::work::{Burial, Hopeless};
-use pubsub_core::ids::TopicName;
+use pubsub_core::group::{GroupReply, GroupRequest};
+use pubsub_core::ids::{GroupId, TopicName};
+use pubsub_core::limits::TOPIC_NAME_BYTES_MAX;
 use pubsub_core::record::{Batch, BatchBuilder, Record};
 use pubsub_core::wire::admin::CreateTopicRequest;
 use pubsub_core::wire::error::ErrorCode;
@@ -89,6 +93,32 @@ pub(super) async fn expected(app: &App, name: &str, missing: ApiError) -> ApiRes
         Ok(of) => letters(app, &of, None).await,
         Err(_) => Err(missing),
     }
+}
+
+/// Makes sure that a group's hopeless records have a topic to go to: else they would stay open for ever.
+///
+/// # Errors
+/// When the usual name would be too long, and the group has named no other.
+pub(super) async fn require_place(app: &App, topic: &Topic, group: &GroupId) -> ApiResult<()> {
+    let name = topic.name.as_str();
+    // Nothing dies a second time.
+    if name.len() + DEAD_LETTERS.len() <= TOPIC_NAME_BYTES_MAX || name.ends_with(DEAD_LETTERS) {
+        return Ok(());
+    }
+    let describe = GroupRequest::Describe { group: group.clone() };
+    let working_on = match app.group(describe, Instant::now() + COORDINATOR_WAIT).await {
+        Ok(GroupReply::Described(description)) => description.working_on,
+        Ok(_) => return Err(unexpected_reply()),
+        Err(error) if error.code() == ErrorCode::GroupNotFound => vec![],
+        Err(error) => return Err(error),
+    };
+    if working_on.iter().any(|one| one.topic == topic.id && one.settings.dead_letter_topic.is_some()) {
+        return Ok(());
+    }
+    let msg = format!(
+        "the name is too long to add {DEAD_LETTERS} for hopeless records: set dead_letter_topic with PATCH /groups/{group}"
+    );
+    Err(ApiError::field("value_error", &["body", "topic"], msg))
 }
 
 /// Returns the topic for records that were given up, and makes it if need be.
