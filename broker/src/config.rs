@@ -14,7 +14,8 @@ use std::path::PathBuf;
 /// One broker of a Pubsub cluster.
 ///
 /// A broker stores records in SQLite, replicates them to its peers and serves clients over HTTP. Brokers find each other through
-/// discovery, `--peers` or stored addresses, and elect a controller among themselves.
+/// the discovery service, `--peers` or addresses saved in an earlier run. They elect one broker as the controller, which
+/// assigns partitions to brokers.
 ///
 /// Example: three brokers on one machine
 ///   pubsub-discovery &
@@ -27,22 +28,22 @@ pub struct Args {
     /// Id of this broker: 1 to 1000000, unique in the cluster. The live broker with the highest id becomes controller [default: 1].
     #[arg(long, env = "BROKER_ID")]
     broker_id: Option<u32>,
-    /// StatefulSet pod name to derive the id from, e.g. pubsub-broker-0: the id is the ordinal plus one.
+    /// Name of this broker's StatefulSet pod, e.g. pubsub-broker-0. The broker's id is the pod's ordinal plus one.
     #[arg(long, env = "BROKER_NAME")]
     broker_name: Option<String>,
-    /// Address that the client listener binds to.
+    /// Address that the client listener (the HTTP API) binds to.
     #[arg(long, env = "BROKER_HTTP_HOST", default_value = "127.0.0.1")]
     http_host: IpAddr,
     /// Port of the client listener [default: 8080 + id].
     #[arg(long, env = "BROKER_HTTP_PORT", alias = "port")]
     http_port: Option<u16>,
-    /// Additional port that serves `/metrics` and the probes without authentication [default: none].
+    /// Additional port that serves `/metrics` and the health probes without authentication [default: none].
     #[arg(long, env = "PUBSUB_PROBE_PORT")]
     probe_port: Option<u16>,
     /// Port for Kafka clients, on the client listener's address [default: none].
     #[arg(long, env = "PUBSUB_KAFKA_PORT")]
     kafka_port: Option<u16>,
-    /// Start without the Kafka port if it is already in use.
+    /// If the Kafka port is already in use, start without the Kafka listener instead of failing.
     #[arg(long, env = "PUBSUB_KAFKA_IF_FREE")]
     kafka_if_free: bool,
     /// Advertised host:port of the Kafka listener [default: the host of BROKER_API_BASE, and the Kafka port].
@@ -52,13 +53,14 @@ pub struct Args {
     /// appears as a single broker.
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_PORT")]
     kafka_outside_port: Option<u16>,
-    /// Advertised host:port of the single-address Kafka port, the same on every broker [default: localhost and that port, for kubectl port-forward].
+    /// Advertised host:port of --kafka-outside-port; use the same value on every broker [default: localhost and that port, which
+    /// suits kubectl port-forward].
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_ADVERTISED")]
     kafka_outside_advertised: Option<String>,
     /// Advertised URL of the client listener [default: http://HOST:PORT].
     #[arg(long, env = "BROKER_API_BASE")]
     api_base: Option<String>,
-    /// Address that the peer listener binds to. A non-loopback address requires a cluster secret.
+    /// Address that the peer listener (for traffic between brokers) binds to. A non-loopback address requires a cluster secret.
     #[arg(long, env = "ELECTION_HOST", default_value = "127.0.0.1")]
     election_host: IpAddr,
     /// Port of the peer listener: election, heartbeats, replication, gossip [default: 5000 + id].
@@ -73,57 +75,65 @@ pub struct Args {
     /// Client listeners of other brokers as JSON, e.g. {"1":"http://127.0.0.1:8081"}.
     #[arg(long, env = "BROKER_API_PEERS", default_value = "{}")]
     api_peers: String,
-    /// URL of the discovery service; empty disables it [default: http://127.0.0.1:9090].
+    /// URL of the discovery service; an empty value disables discovery [default: http://127.0.0.1:9090].
     #[arg(long, env = "DISCOVERY_URL")]
     discovery_url: Option<String>,
-    /// Initial voters of a new cluster, the same on every broker, e.g. "1,2,3" [default: from discovery].
+    /// Ids of the brokers that vote on metadata changes in a new cluster, e.g. "1,2,3". Use the same list on every broker
+    /// [default: the list from the discovery service].
     #[arg(long, env = "VOTERS", value_delimiter = ',')]
     voters: Vec<u32>,
     /// Data directory [default: "data" followed by the id, e.g. data1].
     #[arg(long, env = "PUBSUB_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Key for encryption at rest: 32 bytes in base64. Keep it as long as you keep the records.
+    /// Key for encryption at rest: 32 bytes in base64. Keep the key for as long as you keep the records that it encrypted.
     #[arg(long, env = "PUBSUB_STORAGE_KEY", hide_env_values = true)]
     storage_key: Option<String>,
     /// Previous storage keys, comma-separated. Used only for decryption.
     #[arg(long, env = "PUBSUB_STORAGE_KEYS_OLD", hide_env_values = true, value_delimiter = ',')]
     storage_keys_old: Vec<String>,
-    /// Refuse publishes when the volume has fewer free bytes than this [default: 5 % of the volume, or 256 MiB].
+    /// Refuse publishes when the volume has fewer free bytes than this [default: 5 % of the volume, but at least 256 MiB].
     #[arg(long, env = "PUBSUB_MIN_FREE_BYTES")]
     min_free_bytes: Option<u64>,
-    /// At startup, rewrite the records file to return unused space to the file system, if at least a quarter of the file is unused.
-    /// Needs space for a second copy, and takes about a second per gigabyte.
+    /// At startup, return unused space in the records file to the file system by rewriting the file. The file is rewritten only
+    /// if at least a quarter of it is unused. Rewriting needs disk space for a second copy, and takes about a second per
+    /// gigabyte.
     #[arg(long, env = "PUBSUB_VACUUM")]
     vacuum: bool,
-    /// Secret shared by all brokers and discovery, at least 16 bytes. Without a secret, the peer listener binds only to loopback.
+    /// Secret shared by all brokers and the discovery service, at least 16 bytes. Without a secret, the peer listener can bind
+    /// only to a loopback address.
     #[arg(long, env = "PUBSUB_CLUSTER_SECRET", hide_env_values = true)]
     cluster_secret: Option<String>,
     /// A second secret that is accepted while the cluster secret is being rotated.
     #[arg(long, env = "PUBSUB_CLUSTER_SECRET_OTHER", hide_env_values = true)]
     cluster_secret_other: Option<String>,
-    /// Directory with `tls.crt` and `tls.key` in PEM format, for client TLS. Checked for changes every 10 s.
+    /// Directory with `tls.crt` and `tls.key` in PEM format, for TLS connections from clients. The broker checks the files for
+    /// changes every 10 s.
     #[arg(long, env = "PUBSUB_TLS_DIR")]
     tls_dir: Option<PathBuf>,
     /// Reject all unencrypted connections, including those between brokers. Every broker must run a version that supports TLS.
     #[arg(long, env = "PUBSUB_TLS_ONLY")]
     tls_only: bool,
-    /// Failure domain of this broker.
+    /// Failure domain of this broker, such as an availability zone. If every broker has a zone, each partition's replicas are
+    /// spread across zones.
     #[arg(long, env = "PUBSUB_ZONE")]
     zone: Option<String>,
-    /// Name of the machine that this broker runs on. Brokers warn when voters share one.
+    /// Name of the machine that this broker runs on. Brokers warn when several voters (see --voters) run on the same machine.
     #[arg(long, env = "PUBSUB_NODE")]
     node: Option<String>,
-    /// If this broker is the controller, hand the role to a broker with a higher id once that broker has been back for 30 s.
+    /// If this broker is the controller and a broker with a higher id rejoins the cluster, hand the controller role to that
+    /// broker after 30 s.
     #[arg(long, env = "PUBSUB_PREEMPT")]
     preempt: bool,
-    /// Multiplier for protocol timeouts: 1 on a LAN, 3 on an overloaded machine.
+    /// Multiplier for protocol timeouts. Use 1 on a LAN, or 3 on an overloaded machine.
     #[arg(long, env = "PUBSUB_TIMEOUT_SCALE", default_value = "1", value_parser = clap::value_parser!(u32).range(1..=100))]
     timeout_scale: u32,
-    /// Web origins, including the scheme, that are allowed to read responses and make changes; comma-separated; "*" allows any.
+    /// Origins whose web pages are allowed to read responses and make changes (CORS). Separate origins with commas, and include
+    /// the scheme in each. "*" allows any origin.
     #[arg(long, env = "PUBSUB_CORS_ORIGINS", value_delimiter = ',')]
     cors_origins: Vec<String>,
-    /// Client authentication: "on" requires a token and a grant, "warn" only logs what "on" would reject, and "auto" means "on"
-    /// if the cluster was created with "auto".
+    /// Client authentication. With "on", a request needs a token, and a grant (an access rule) that allows the request. With
+    /// "warn", the broker only logs the requests that "on" would reject. "auto" acts as "on" if the cluster was first started
+    /// with "auto", and as "off" otherwise.
     #[arg(long, env = "PUBSUB_AUTH", value_enum, default_value_t)]
     auth: AccessMode,
     /// Service accounts with administrator rights, comma-separated: namespace/name or namespace/*.
@@ -221,7 +231,7 @@ impl Args {
         if secret.is_none() && !self.election_host.is_loopback() {
             bail!(
                 "ELECTION_HOST is {}, which is not a loopback address, and there is no cluster secret: set PUBSUB_CLUSTER_SECRET to \
-                 the same value of at least 16 bytes on every broker and on discovery",
+                 the same value of at least 16 bytes on every broker and on the discovery service",
                 self.election_host
             );
         }
@@ -310,7 +320,7 @@ fn broker_id(given: Option<u32>, name: Option<&str>) -> anyhow::Result<u32> {
         (given, named) => given.or(named).unwrap_or(1),
     };
     if id == 0 || id > 1_000_000 {
-        bail!("the broker's id is {id}: use 1 to 1000000");
+        bail!("the broker's id is {id}: use an id from 1 to 1000000");
     }
     Ok(id)
 }
@@ -329,8 +339,8 @@ fn peers(peer_bases: &str, api_bases: &str) -> anyhow::Result<BTreeMap<BrokerId,
             BrokerId(id.trim().parse().with_context(|| format!("BROKER_PEERS: {id:?} is not a broker id"))?);
         all.entry(id).or_insert_with(empty).peer_base = trimmed(url);
     }
-    let listed: BTreeMap<u32, String> =
-        serde_json::from_str(api_bases).context("BROKER_API_PEERS is not a JSON object of id to URL")?;
+    let listed: BTreeMap<u32, String> = serde_json::from_str(api_bases)
+        .context("BROKER_API_PEERS is not a JSON object that maps broker ids to URLs")?;
     for (id, url) in listed {
         all.entry(BrokerId(id)).or_insert_with(empty).api_base = trimmed(&url);
     }

@@ -24,8 +24,9 @@ Start here:
   seq 1 1000 | pubsub publish demo-topic
   pubsub subscribe demo-topic --group-id g
 
-Broker addresses come from --brokers, then from PUBSUB_BROKERS or BROKER_API. The default is
-http://127.0.0.1:8081, :8082 and :8083. One address is enough: the other brokers are discovered automatically.";
+Commands connect to the brokers that --brokers names. Without that option, they use the environment variable
+PUBSUB_BROKERS, or else BROKER_API. The default is http://127.0.0.1:8081, :8082 and :8083. One address is
+enough: the other brokers are discovered automatically.";
 
 const LOCAL_EXAMPLES: &str = "\
 Examples:
@@ -34,8 +35,8 @@ Examples:
   pubsub local --port-base 18080 --election-port-base 15000 --discovery-port 19090
   pubsub local --no-restart                      a broker that you kill stays down
 
-Each broker is a separate process: kill one and watch the others take over. Ctrl-C stops all of them and
-keeps the data. Logs are in DIR/log.";
+Each broker is a separate process, so you can kill one and watch the other brokers take over. Ctrl-C stops the
+whole cluster and keeps the data. Logs are in the `log` subdirectory of the --data directory.";
 
 const BENCH_EXAMPLES: &str = "\
 Examples:
@@ -45,15 +46,16 @@ Examples:
   pubsub bench poll --topic bench --clients 8 --seconds 10
 
 The result is one line of JSON with the throughput in records per second and the request latency. The benchmark
-fills the topic with filler records, so create a topic for it. To compare two setups, alternate their runs.";
+fills the topic with dummy records, so use a topic that you created only for benchmarks. To
+compare two setups, measure them in turn: A, B, A, B.";
 
 const CHECK_EXAMPLES: &str = "\
 Examples:
   pubsub check demo-topic                        compare all replicas of all partitions
   pubsub check demo-topic --partition 0 -o json
 
-Each replica is read separately and compared offset by offset. Exit code 1 means that replicas differ, or that
-one can't be read.";
+The command reads each replica separately and compares the replicas offset by offset. Exit code 1 means that
+the replicas differ, or that a replica can't be read.";
 
 /// Publish and consume records, and manage a Pubsub cluster
 #[derive(Debug, Parser)]
@@ -67,13 +69,13 @@ pub(crate) struct Cli {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster on this machine: discovery and brokers
+    /// Run a whole cluster on this machine: the brokers and their discovery service
     #[command(after_help = LOCAL_EXAMPLES)]
     Local(LocalArgs),
     /// Create, list, describe, alter and delete topics
     #[command(subcommand)]
     Topic(TopicCommand),
-    /// Publish values, or the lines of standard input or a file
+    /// Publish records from the command line, from standard input or from a file
     #[command(after_help = crate::publish::EXAMPLES)]
     Publish(PublishArgs),
     /// Print records as they arrive
@@ -88,7 +90,7 @@ pub(crate) enum Command {
     /// Manage authorization: grants (ACLs) for topics and groups
     #[command(subcommand)]
     Grant(GrantCommand),
-    /// Create credentials: a short-lived ticket, or a token for an application
+    /// Create credentials: a short-lived token (a ticket), or a long-lived token for an application
     #[command(after_help = crate::token::EXAMPLES)]
     Token(TokenArgs),
     /// Inspect and manage the brokers

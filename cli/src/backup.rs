@@ -36,13 +36,16 @@ Examples:
   pubsub backup /mnt/backups/monday --topic orders --topic events
   pubsub restore backup-monday --brokers http://new-cluster:8081
 
-The cluster keeps running. Each partition is saved as of one point in time, which the manifest records. After an
-interruption, the same command resumes. Only an administrator can save grants; the command lists everything
-that is missing from the backup. The files are not encrypted: protect the directory as you protect the cluster.";
+The cluster keeps running during a backup. Each partition is saved up to one point in time, which is recorded
+in the backup's manifest.json. To resume an interrupted backup, run the same command again.
+
+Only an administrator can back up grants (access rules). If anything is left out of the backup, the command
+lists it. The backup files are not encrypted, so restrict access to the directory as you do to the cluster.";
 
 /// What a backup in the first format lacks.
 const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, jobs acknowledged out of order, \
-and the exact bytes and timestamps of Kafka records: a broker is older than 0.3.0, so take a new backup after the upgrade";
+and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
+take a new backup after you upgrade the brokers";
 /// How long a command looks for brokers that answer: longer than the loss of some.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Partitions that are copied at the same time; each takes some MiB of memory.
@@ -197,7 +200,7 @@ async fn groups(client: &Client, omitted: &mut Vec<String>) -> Result<Vec<SavedG
             Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => continue,
             Err(error) if error.code() == Some(ErrorCode::ValidationFailed) => {
                 omitted.push(format!(
-                    "group {:?}: brokers before 0.3.0 do not accept its name in a URL",
+                    "group {:?}: brokers before 0.3.0 do not accept this group's name in a URL",
                     group.group_id
                 ));
                 continue;

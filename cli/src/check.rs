@@ -73,7 +73,10 @@ pub(crate) async fn run(args: CheckArgs) -> Result<(), Failure> {
         .filter(|part| args.partition.is_none_or(|wanted| wanted == part.id))
         .collect();
     if partitions.is_empty() {
-        return Err(Failure::usage(format!("topic {} has {} partitions", args.topic, topic.partition_count)));
+        return Err(Failure::usage(format!(
+            "--partition is out of range: topic {} has {} partitions",
+            args.topic, topic.partition_count
+        )));
     }
     let bar = progress(args.quiet);
     let mut reports = Vec::new();
@@ -196,13 +199,13 @@ impl PartitionCheck<'_> {
 
     async fn read(&self, broker: BrokerId, from: Offset) -> Result<Polled, String> {
         let Some(address) = self.addresses.get(&broker) else {
-            return Err("its address is unknown".to_owned());
+            return Err("the broker's address is unknown".to_owned());
         };
         let read = self.client.admin().local_records(address, self.topic, self.partition.id, from).await;
         let page = read.map_err(|error| error.to_string())?;
         if page.replica_id != broker {
             // Comparing another replica with itself would find nothing, whatever this one holds.
-            return Err(format!("broker {} responded instead", page.replica_id));
+            return Err(format!("broker {} responded instead of the requested broker", page.replica_id));
         }
         Ok(page)
     }

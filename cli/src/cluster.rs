@@ -24,9 +24,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Commands on the whole cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the brokers, their readiness, and the controller that each one follows
+    /// List the brokers, whether each is ready, and which broker each regards as the controller
     #[command(
-        after_help = "Examples:\n  pubsub cluster status\n  pubsub cluster status -o json\n\nExit code 1 means that a broker is unreachable or not ready, or that brokers disagree on the controller. Drained brokers that are not voters do not affect the exit code. The command warns on standard error if a broker cannot vote, has a nearly full disk or shares a node."
+        after_help = "Examples:\n  pubsub cluster status\n  pubsub cluster status -o json\n\nExit code 1 means that a broker is unreachable or not ready, or that brokers disagree on the controller. \
+                      A drained broker does not affect the exit code unless it is a voter (one of the brokers that vote on \
+                      metadata changes). The command warns on standard error if a broker cannot vote, if a broker's disk is \
+                      nearly full, or if several voters run on the same node."
     )]
     Status {
         #[command(flatten)]
@@ -43,12 +46,18 @@ pub(crate) enum ClusterCommand {
     /// Move all replicas off a broker before removing it
     #[command(after_help = "Examples:\n  pubsub cluster drain 5 --wait\n  pubsub cluster drain 5 --cancel")]
     Drain(drain::DrainArgs),
-    /// Recover a cluster after a majority of its voters lost their volumes
+    /// Recover a cluster after a majority of its voters (the brokers that vote on metadata) lost their volumes
     #[command(alias = "found-anew", after_help = found_anew::EXAMPLES)]
     Recover(found_anew::FoundAnewArgs),
     /// Wait until a broker can be stopped safely
     #[command(
-        after_help = "Examples:\n  pubsub cluster leave --linger 3 --within 600\n  pubsub cluster leave --now\n\nRun this command on the broker's machine before sending SIGTERM; the Helm chart runs it as a preStop hook.\nThe command waits until the broker can stop without leaving too few voters for a majority, or any topic with too few\nin-sync replicas. The command does not wait if all other brokers are stopping too."
+        after_help = "Examples:\n  pubsub cluster leave --linger 3 --within 600\n  pubsub cluster leave --now\n\n\
+                      Run this command on a broker's machine before you send the broker SIGTERM. The Helm chart runs the \
+                      command as a preStop hook.\n\n\
+                      The command waits until two conditions are met. First, a majority of the voters (the brokers that \
+                      vote on metadata changes) must still be running after this broker stops. Second, every topic must \
+                      still have enough in-sync replicas. If all other brokers are stopping too, the command does not wait \
+                      for these conditions."
     )]
     Leave(leave::LeaveArgs),
 }

@@ -46,7 +46,8 @@ fn line_start() -> &'static str {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Brokers")]
 pub(crate) struct Connection {
-    /// Broker addresses, separated by commas [default: PUBSUB_BROKERS, BROKER_API, or the default addresses of `pubsub local`]
+    /// Broker addresses, separated by commas [default: the environment variable PUBSUB_BROKERS, then BROKER_API, then the default
+    /// addresses of `pubsub local`]
     #[arg(long, value_name = "URLS")]
     brokers: Option<String>,
     /// The broker to try first

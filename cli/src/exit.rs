@@ -31,7 +31,8 @@ impl Failure {
     /// No broker answered.
     pub(crate) fn unreached(text: impl Into<String>) -> Self {
         Self { code: 3, text: text.into(), hints: Vec::new() }.hint(
-            "is a cluster running? `pubsub local` starts one; specify other brokers with --brokers or PUBSUB_BROKERS",
+            "is a cluster running? `pubsub local` starts one. To connect to a cluster at another address, \
+             use --brokers or PUBSUB_BROKERS",
         )
     }
 
@@ -93,12 +94,14 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
         "RECORD_TOO_LARGE" => {
             "a record holds at most 1 MiB: store the payload elsewhere and publish a reference to it"
         }
-        "STORAGE_FULL" => "free disk space on the broker, or lower the topic's retention",
+        "STORAGE_FULL" => "free up disk space on the broker, or lower the topic's retention",
         "UNAUTHENTICATED" => {
-            "set PUBSUB_TOKEN to a ticket, or to a token that is listed in a grant: see `pubsub token --help`"
+            "set PUBSUB_TOKEN to a ticket (a short-lived token), or to an application token whose hash is listed \
+             in a grant: see `pubsub token --help`"
         }
         "GROUP_NOT_EMPTY" => {
-            "stop the group's consumers and workers first; a member that crashed is removed after its session timeout, and a record in flight after its visibility timeout"
+            "stop the group's consumers and workers first. If one of them crashed, wait until its session timeout \
+             has passed, and until the visibility timeout of any records in flight has passed"
         }
         _ => return None,
     })
@@ -125,7 +128,7 @@ impl From<CallError> for Failure {
             CallError::Refused { problem, .. } => Self::refused(problem.code, text),
             CallError::Unavailable { .. } => Self::unreached(text),
             CallError::Unknown { .. } => Self { code: 5, text, hints: Vec::new() }
-                .hint("check before you retry: the request may have succeeded"),
+                .hint("the request may have succeeded: check whether it took effect before you retry"),
             CallError::Malformed { .. } => Self { code: 1, text, hints: Vec::new() }
                 .hint("is this a Pubsub broker, and is its version compatible with this program?"),
         }

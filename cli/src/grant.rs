@@ -20,7 +20,7 @@ An existing grant with the same name is replaced entirely.";
 /// Commands on grants.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GrantCommand {
-    /// Create or replace a grant
+    /// Create or replace a grant: a rule that gives service accounts or tokens access to topics and groups
     #[command(after_help = SET_EXAMPLES)]
     Set(SetArgs),
     /// List all grants
@@ -31,7 +31,7 @@ pub(crate) enum GrantCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Revoke a grant; open streams that depend on it close within seconds
+    /// Revoke a grant; open streams that the grant authorized are closed within seconds
     #[command(after_help = "Example:\n  pubsub grant delete billing")]
     Delete {
         /// Name of the grant
@@ -49,7 +49,7 @@ pub(crate) struct SetArgs {
     /// Grant access to this service account, `namespace/name` or `namespace/*`
     #[arg(long, value_name = "ACCOUNT")]
     service_account: Vec<String>,
-    /// Grant access to the token with this hash, as `pubsub token new` prints it
+    /// Grant access to the token that has this SHA-256 hash; `pubsub token new` prints the hash
     #[arg(long, value_name = "HASH")]
     token_sha256: Vec<String>,
     /// A topic that the grant covers, or a prefix such as 'invoices.*'

@@ -40,7 +40,7 @@ pub(crate) enum GroupCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change a group's work queue settings for a topic; other settings are unchanged
+    /// Change how a group processes a topic as a work queue; settings that you omit keep their values
     #[command(after_help = set::EXAMPLES)]
     Set(set::SetArgs),
     /// Reset the offsets of an inactive group

@@ -43,7 +43,7 @@ pub(crate) struct LocalArgs {
     /// How many brokers to run
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=i64::from(BROKERS_MAX)))]
     brokers: u32,
-    /// Directory for data, logs and the cluster secret; delete it to start over
+    /// Directory for data, logs and the cluster secret; delete the directory to start over
     #[arg(long, value_name = "DIR", default_value = "./pubsub-data")]
     data: PathBuf,
     /// Base port for HTTP clients: broker N listens on this port plus N
@@ -52,13 +52,13 @@ pub(crate) struct LocalArgs {
     /// Base port for traffic between brokers: broker N listens on this port plus N
     #[arg(long, value_name = "PORT", default_value_t = 5000)]
     election_port_base: u16,
-    /// Broker N serves the Kafka protocol on this port plus N [default: 9091, if those ports are free]
+    /// Base port for Kafka clients: broker N listens on this port plus N [default: 9091, if the resulting ports are free]
     #[arg(long, value_name = "PORT")]
     kafka_port_base: Option<u16>,
     /// Port of the discovery service
     #[arg(long, value_name = "PORT", default_value_t = 9090)]
     discovery_port: u16,
-    /// Create this topic, if it is missing, once all brokers are ready; "" creates no topic
+    /// Create this topic once all brokers are ready, unless the topic already exists; pass "" to create no topic
     #[arg(long, value_name = "NAME", default_value = "demo-topic")]
     topic: String,
     /// Do not restart a process that exits (by default it is restarted after 3 s)

@@ -47,36 +47,37 @@ Examples:
   pubsub subscribe demo-topic --from earliest --format json --max 1000 > dump.ndjson
   pubsub publish copy-topic --file dump.ndjson --records
   echo 'your cart is waiting' | pubsub publish demo-topic --delay 2h
-  pubsub publish demo-topic                      at a terminal: type, press enter, /quit
+  pubsub publish demo-topic                      interactive: type one record per line; /quit exits
 
-A summary goes to standard error: how many records were acknowledged, how many were retried, how many may be
-duplicated because a response was lost, and the longest pause between two acknowledgements.";
+The command prints a summary to standard error. The summary shows how many records were acknowledged, how many
+were retried, and how many might be duplicated because a response was lost. It also shows the longest pause
+between two acknowledgements.";
 
 /// Arguments of `pubsub publish`.
 #[derive(Debug, Args)]
 pub(crate) struct PublishArgs {
     /// The topic
     topic: String,
-    /// Values to publish, one record each; without a value, or with `-`, each line of standard input is published
+    /// Values to publish, one record each. If you give no value, or give `-`, each line of standard input becomes a record
     #[arg(value_name = "VALUE", allow_negative_numbers = true, conflicts_with_all = ["file", "whole", "encoding"])]
     values: Vec<OsString>,
     /// Key for every record; records with the same key stay in order
     #[arg(long)]
     key: Option<String>,
-    /// Each line is a JSON value, not text
+    /// Parse each input line as a JSON value instead of publishing it as text
     #[arg(long, group = "content")]
     json: bool,
-    /// Each line is binary data, published unchanged
+    /// Publish each input line unchanged, as binary data
     #[arg(long, group = "content")]
     bytes: bool,
-    /// Each line is a record with its own key, value and headers, as `pubsub subscribe --format json` prints it;
-    /// a file or standard input may also be one JSON array of records
+    /// Parse each input line as a JSON record with its own key, value and headers, in the format that `pubsub subscribe --format
+    /// json` prints. The file or standard input can also be a single JSON array of such records
     #[arg(long, group = "content", conflicts_with_all = ["key", "headers", "whole"])]
     records: bool,
-    /// Publish each record to the partition in its `partition` field instead of partitioning by key
+    /// With --records, publish each record to the partition that its `partition` field names, instead of partitioning by key
     #[arg(long, requires = "records", conflicts_with = "partition")]
     keep_partitions: bool,
-    /// Publish the whole file as one record, not each line
+    /// Publish the whole file as one record instead of one record per line
     #[arg(long, conflicts_with = "from_line")]
     whole: bool,
     /// A header for every record; can be repeated
@@ -103,10 +104,11 @@ pub(crate) struct PublishArgs {
     /// Delay delivery by this time, such as 90s, 10m or 7d; at most 30d
     #[arg(long, value_name = "TIME", value_parser = delay, conflicts_with = "acks")]
     delay: Option<Duration>,
-    /// If a response is lost, exit instead of retrying. Not needed with `--acks all`, where retries never create duplicates
+    /// If the broker's response to a publish is lost, exit instead of retrying, so that no record is published twice. You do not
+    /// need this option with `--acks all`, where retries never create duplicates
     #[arg(long)]
     at_most_once: bool,
-    /// How long to retry when no broker accepts a record, such as 30s or 5m [default: 60s, or 15s at a terminal]
+    /// How long to retry when no broker accepts a record, such as 30s or 5m [default: 60s, or 15s for records typed at a terminal]
     #[arg(long, value_name = "TIME", value_parser = seconds)]
     retry_for: Option<u64>,
     /// Show neither progress nor summary

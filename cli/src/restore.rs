@@ -35,10 +35,15 @@ Examples:
   pubsub restore backup-monday --brokers http://new-cluster:8081
   pubsub restore backup-monday --topic orders --rf 1
 
-Restore into a cluster that lacks the backup's topics, and start producers and consumers afterwards. Records keep their
-bytes, offsets and timestamps, and retention counts from the restore. Consumer offsets, queues, delayed records
-and grants are restored too; only an administrator can restore grants, and existing grants are kept. If one topic
-fails, the others continue. After an error or an interruption, the same command resumes.";
+Restore into a cluster that does not have the backup's topics yet. Start producers and consumers only after
+the restore has finished.
+
+Records keep their contents, offsets and timestamps. Their retention period starts again at the time of the
+restore. Consumer offsets, work queues, delayed records and grants (access rules) are restored too. Only an
+administrator can restore grants. Grants that already exist in the cluster are not changed.
+
+If one topic cannot be restored, the command continues with the other topics. To resume after an error or an
+interruption, run the same command again.";
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -50,7 +55,8 @@ pub(crate) struct RestoreArgs {
     /// Restore only this topic, and skip grants; can be repeated [default: all]
     #[arg(long = "topic", value_name = "NAME")]
     topics: Vec<String>,
-    /// Replication factor, for a cluster with fewer brokers [default: as saved]
+    /// Replication factor of the restored topics; use this option if the new cluster has fewer brokers [default: each topic's
+    /// replication factor in the backup]
     #[arg(long, visible_alias = "replication-factor", value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_FACTOR_MAX)))]
     rf: Option<u32>,
     /// Do not restore grants
@@ -129,7 +135,9 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     if let Some(restored) = restore.all(&mut failures).await {
         args.output.print(&restored, restored_table);
     }
-    failures.into_result().map_err(|failure| failure.hint("the same command resumes the restore"))
+    failures
+        .into_result()
+        .map_err(|failure| failure.hint("to resume the restore, run the same command again"))
 }
 
 /// Verifies the checksums, and takes out of the manifest what is corrupt or not wanted.
@@ -231,8 +239,9 @@ impl<'a> Restore<'a> {
         }
         if targets.iter().any(|target| target.republished) {
             say(
-                "[WARN] records are published again, with new timestamps and with offsets from 0: keeping the originals requires \
-                 the manage right, and brokers that have run 0.3.0 or later for ten minutes",
+                "[WARN] records are published again, so they get new timestamps and their offsets start at 0. To keep \
+                 the original timestamps and offsets, you need the `manage` permission, and the brokers must have \
+                 been running 0.3.0 or later for ten minutes",
             );
         }
         Some(targets)

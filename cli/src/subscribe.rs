@@ -42,29 +42,41 @@ Examples:
   pubsub subscribe orders --key customer-7                 only the records with this key
   pubsub subscribe orders --group-id billing               a member of a consumer group
 
-Groups: start any number of consumers with the same --group-id. Each record goes to one consumer. With more
-consumers than partitions, the extra consumers are standbys that take over when an active one stops. A group resumes after its
-committed offset. --from applies only where the group has no committed offset; with --no-commit, --from always applies.
+To share a topic's records among several consumers, start them with the same --group-id. Each record goes to
+one of these consumers. If there are more consumers than partitions, the extra consumers wait as standbys and
+take over when an active consumer stops.
 
-Commits: a record is committed once it has been printed and, in a pipe, read by the next program. Most programs read
-ahead, so `| head -1` can commit more than it prints: use --max, or the `work` command to acknowledge each record.
+A group resumes after its committed offset, so --from applies only to partitions in which the group has not
+committed an offset yet. With --no-commit, --from applies to all partitions.
 
-Times: --from takes 90s, 10m, 2h or 3d for a time in the past; 2026-05-01, 2026-05-01T09:00 or 2026-05-01T09:00:00Z
-for a point in time; and timestamp:<ms since 1970>. A time without a zone is local time, as set by TZ.
+With --group-id or --consumer-id, the command commits a record's offset after it has printed the record. If
+the output goes to a pipe, the command commits only after the next program has read the record from the pipe.
+Most programs read more input than they use, so `| head -1` can cause records to be committed that you never
+see. To avoid that, limit the number of records with --max, or use the `work` command, which acknowledges each
+record separately.
 
-Output: each record is one line. By default, a pipe or a file gets only the values. When a broker fails,
-reading continues at another broker without gaps or duplicates. If no broker is reachable at startup, the command
-fails after 30 seconds. During a later outage, the command prints a warning and keeps retrying.";
+You can give --from a time in three ways. A duration such as 90s, 10m, 2h or 3d means that long ago. A date or
+time looks like 2026-05-01, 2026-05-01T09:00 or 2026-05-01T09:00:00Z. A Unix timestamp is written as
+timestamp:<ms since 1970>. A time without a zone is in the local time zone, which the TZ environment variable
+sets.
+
+Each record is printed on one line. If the output goes to a pipe or a file, only the records' values are
+printed by default.
+
+When a broker fails, the command continues reading from another broker, without gaps or duplicates. If no
+broker is reachable at startup, the command fails after 30 seconds. If the brokers become unreachable later,
+the command prints a warning and keeps retrying.";
 
 /// Arguments of `pubsub subscribe`.
 #[derive(Debug, Args)]
 pub(crate) struct SubscribeArgs {
     /// The topic
     topic: String,
-    /// Consumer group whose members share the topic's partitions and committed offsets
+    /// Join this consumer group. The group's members divide the topic's partitions among themselves and share committed offsets
     #[arg(long, visible_alias = "group", value_name = "GROUP")]
     group_id: Option<String>,
-    /// Id of this consumer; a running consumer with the same id is replaced [default: a generated id if a group is set]
+    /// Id of this consumer. If a consumer with the same id is already running, this consumer replaces it [default: with
+    /// --group-id, a generated id]
     #[arg(long, value_name = "CONSUMER")]
     consumer_id: Option<String>,
     /// Where to start: `earliest`, `latest`, an offset, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00)
@@ -74,7 +86,7 @@ pub(crate) struct SubscribeArgs {
     /// Start with the newest N records across all partitions
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "group_id"], value_parser = clap::value_parser!(u32).range(1..=newest::COUNT_MAX))]
     last: Option<u32>,
-    /// Print only records with this key; with a group, this needs --no-commit
+    /// Print only records with this key. To combine --key with --group-id or --consumer-id, also add --no-commit
     #[arg(long)]
     key: Option<String>,
     /// Read only this partition
@@ -83,13 +95,13 @@ pub(crate) struct SubscribeArgs {
     /// Stop at the current end of the topic instead of waiting for new records
     #[arg(long)]
     until_end: bool,
-    /// Stop after this many records instead of at Ctrl-C
+    /// Exit after this many records instead of running until Ctrl-C
     #[arg(long, value_name = "N")]
     max: Option<u64>,
-    /// Do not commit offsets; --from then applies even if the group has committed offsets
+    /// Do not commit offsets. With this option, --from applies even if the group has committed offsets
     #[arg(long)]
     no_commit: bool,
-    /// Broker to read from, if it holds the partition
+    /// Read from the broker with this id, for partitions of which that broker has a replica
     #[arg(long, value_name = "ID")]
     prefer_replica: Option<u32>,
     /// What every worker does, said by older scripts.
@@ -105,10 +117,10 @@ pub(crate) struct SubscribeArgs {
     /// Maximum number of records per poll
     #[arg(long, value_name = "N", default_value_t = POLL_RECORDS_MAX, value_parser = clap::value_parser!(u32).range(1..=i64::from(POLL_RECORDS_MAX)))]
     max_records: u32,
-    /// Timeout of one poll, in milliseconds or with a unit
+    /// How long one poll waits for records: a number of milliseconds, or a time such as 5s
     #[arg(long, value_name = "MS", default_value_t = 15_000, value_parser = poll_timeout)]
     timeout: u64,
-    /// Print only records
+    /// Print only the records, without status messages
     #[arg(long, short)]
     quiet: bool,
     #[command(flatten)]
@@ -124,8 +136,10 @@ impl SubscribeArgs {
 /// Prints records until the wanted number, the wanted end, or Ctrl-C.
 pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
     if args.key.is_some() && args.commits() {
-        return Err(Failure::usage("--key would commit the records of all other keys without printing them")
-            .hint("add --no-commit, or leave out --group-id and --consumer-id"));
+        return Err(Failure::usage(
+            "with --key, records with other keys would be committed without being printed",
+        )
+        .hint("add --no-commit, or leave out --group-id and --consumer-id"));
     }
     if args.max == Some(0) {
         return Ok(());
@@ -204,7 +218,8 @@ fn failure_of(error: ConsumeError) -> Failure {
         ConsumeError::Busy => Failure::refused(ErrorCode::GroupBusy, error.to_string()),
         ConsumeError::Fenced { .. } => Failure::local(error.to_string()),
         ConsumeError::TakenOver => Failure::local(
-            "another consumer with this --consumer-id has taken over, so this one exits; omit the option to run both",
+            "another consumer with this --consumer-id has taken over, so this one exits; to run both \
+             consumers, omit --consumer-id",
         ),
     }
 }

@@ -15,12 +15,17 @@ use std::time::Duration;
 pub(crate) const EXAMPLES: &str = "\
 Examples:
   export PUBSUB_TOKEN=$(pubsub token --data pubsub-data)          for a local cluster with PUBSUB_AUTH=on
-  kubectl exec pubsub-broker-0 -- /pubsub token --for 8h          in a pod, for the console or a laptop
-  pubsub token --as billing/worker                                to see what a service account may do
+  kubectl exec pubsub-broker-0 -- /pubsub token --for 8h          a ticket for the web console or a laptop
+  pubsub token --as billing/worker                                to test a service account's permissions
   pubsub token new                                                for a program outside of Kubernetes
 
-A ticket is valid for at most 12 hours, and gives administrator rights unless --as is set. A new token has no
-permissions until a grant lists its SHA-256.";
+Without a subcommand, this command prints a ticket: a short-lived token that is signed with the cluster
+secret. A ticket is valid for at most 12 hours. It gives administrator rights, unless you limit it to the
+rights of a service account with --as.
+
+The `new` subcommand prints a long-lived token for an application, and the token's SHA-256 hash. A new token
+has no permissions. To give it some, add its hash to a grant (an access rule) with the --token-sha256 option
+of the `grant set` command.";
 
 /// Arguments of `pubsub token`.
 #[derive(Debug, Args)]
@@ -31,10 +36,11 @@ pub(crate) struct TokenArgs {
     /// How long the ticket is valid, such as 30m or 8h
     #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration)]
     life: Duration,
-    /// Read the cluster secret from this data directory of `pubsub local` [default: use PUBSUB_CLUSTER_SECRET, which the cluster's pods have]
+    /// Read the cluster secret, which signs the ticket, from this data directory of `pubsub local` [default: read the secret from
+    /// PUBSUB_CLUSTER_SECRET, which is set in the cluster's pods]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Issue the ticket for this service account
+    /// Give the ticket the permissions of this Kubernetes service account instead of administrator rights
     #[arg(long = "as", value_name = "NAMESPACE/NAME")]
     account: Option<String>,
 }
@@ -42,7 +48,7 @@ pub(crate) struct TokenArgs {
 /// What else there is about tokens.
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Create a token for an application, and the hash to list in a grant
+    /// Create a token for an application. To give the token permissions, pass the printed hash to `pubsub grant set`
     #[command(after_help = "Example:\n  pubsub token new")]
     New {
         #[command(flatten)]
@@ -71,7 +77,8 @@ pub(crate) fn run(args: TokenArgs) -> Result<(), Failure> {
         let sha256 = hexadecimal(&Sha256::digest(token.as_bytes()));
         output.print(&NewToken { token, sha256 }, |made| {
             format!(
-                "token    {}\nsha256   {}\n\nThe token is shown only once. List its sha256 in a grant.",
+                "token    {}\nsha256   {}\n\nThe token is shown only once. To give it permissions, pass \
+                 its sha256 to `pubsub grant set --token-sha256`.",
                 made.token, made.sha256
             )
         });
@@ -99,7 +106,7 @@ fn secret(data: Option<PathBuf>) -> Result<PeerSecret, Failure> {
         }
         None => std::env::var("PUBSUB_CLUSTER_SECRET").map_err(|_| {
             Failure::usage("PUBSUB_CLUSTER_SECRET is not set")
-                .hint("specify the directory of `pubsub local` with --data, or run this in a broker's pod")
+                .hint("pass the data directory of `pubsub local` as --data, or run this in a broker's pod")
         })?,
     };
     PeerSecret::new(&text).map_err(|error| Failure::usage(error.to_string()))

@@ -60,7 +60,7 @@ pub(crate) enum TopicCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Change a topic's settings; other settings are unchanged
+    /// Change a topic's settings; settings that you omit keep their values
     #[command(after_help = "Examples:\n  pubsub topic alter events --retention 24h\n  \
                             pubsub topic alter events --retention none --min-isr 1")]
     Alter(AlterArgs),
@@ -83,7 +83,8 @@ pub(crate) enum TopicCommand {
         /// Delete the topic only if it holds no records
         #[arg(long)]
         if_empty: bool,
-        /// Proceed only if the topic has no owner, or its owner has this uid
+        /// Proceed only if the topic's owner (the program that manages it, such as the operator) has this uid, or the topic has
+        /// no owner
         #[arg(long, value_name = "UID")]
         owner_uid: Option<String>,
         /// Do not ask for confirmation
@@ -134,10 +135,10 @@ pub(crate) struct CreateArgs {
     /// Elect an out-of-sync replica when no in-sync replica is available; this can lose acknowledged records
     #[arg(long)]
     unclean_election: bool,
-    /// The topic's owner, as JSON; its `uid` field identifies the owner
+    /// The program that manages the topic, such as the operator, as a JSON object. The object's `uid` field identifies this owner
     #[arg(long, value_name = "JSON", value_parser = json)]
     owner: Option<Value>,
-    /// Replace the current owner if the topic already exists
+    /// If the topic already exists, replace its current owner with the one in --owner
     #[arg(long, requires = "owner")]
     take_ownership: bool,
     #[command(flatten)]
@@ -151,16 +152,17 @@ pub(crate) struct CreateArgs {
 pub(crate) struct AlterArgs {
     /// Name of the topic
     name: String,
-    /// New number of partitions; it can only grow
+    /// New number of partitions; the number can only be increased
     #[arg(long)]
     partitions: Option<u32>,
-    /// Replicas of each partition; the command waits until replicas are added or removed
+    /// New number of replicas of each partition; the command waits until the replicas have been added or removed
     #[arg(long, visible_alias = "replication-factor", value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_FACTOR_MAX)))]
     rf: Option<u32>,
-    /// Do not wait for replicas
+    /// Do not wait until the replicas for a new --rf have been added or removed
     #[arg(long)]
     no_wait: bool,
-    /// Minimum number of in-sync replicas needed to accept a publish; if left at its default, this minimum is adjusted when `--rf` changes
+    /// Minimum number of in-sync replicas needed to accept a publish. If the topic uses the default minimum, changing `--rf`
+    /// adjusts the minimum too
     #[arg(long)]
     min_isr: Option<u32>,
     /// Delete records older than this, such as 90m, 12h or 7d; `none` keeps them forever
@@ -184,13 +186,15 @@ pub(crate) struct AlterArgs {
     /// Elect an out-of-sync replica when no in-sync replica is available; this can lose acknowledged records
     #[arg(long, value_name = "true|false")]
     unclean_election: Option<bool>,
-    /// The topic's owner, as JSON; `null` removes the owner
+    /// The program that manages the topic, such as the operator, as a JSON object. The object's `uid` field identifies this
+    /// owner. `null` removes the owner
     #[arg(long, value_name = "JSON", value_parser = json)]
     owner: Option<Value>,
-    /// Proceed only if the topic has no owner, or its owner has this uid
+    /// Proceed only if the topic's owner (the program that manages it, such as the operator) has this uid, or the topic has no
+    /// owner
     #[arg(long, value_name = "UID")]
     owner_uid: Option<String>,
-    /// Replace the current owner
+    /// Apply --owner even if the topic already has a different owner
     #[arg(long, requires = "owner")]
     take_ownership: bool,
     #[command(flatten)]

@@ -32,8 +32,8 @@ Examples:
   pubsub group set mailers --topic orders --max-attempts 5          change attempts and timeouts
 
 Everything after --exec is the command, so that option comes last. The command runs once for each record,
-without a shell. It receives the record's value on standard input: text and binary data unchanged,
-anything else as JSON. The record's metadata is in environment variables:
+without a shell. The command receives the record's value on standard input. Text and binary values
+are passed unchanged, and other values are passed as JSON. The record's metadata is in environment variables:
   PUBSUB_TOPIC, PUBSUB_GROUP, PUBSUB_PARTITION, PUBSUB_OFFSET, PUBSUB_TIMESTAMP_MS
   PUBSUB_KEY       unset for a record without a key; PUBSUB_KEY_ENCODING=base64 if the key is binary
   PUBSUB_HEADERS   a JSON object
@@ -42,22 +42,25 @@ anything else as JSON. The record's metadata is in environment variables:
 The command's exit code decides what happens to the record:
   0          acknowledged
   100        permanent failure: moved to the dead-letter topic, TOPIC.dead, without retries
-  126, 127   the command is missing or not executable: the record is released, and the worker stops
+  126, 127   the command is missing or not executable: the record returns to the queue; the worker stops
   others     retried after 1 s, 4 s, 16 s and so on; dead-lettered after ten attempts
-The command's last line on standard error is stored as the failure reason. If the worker's standard output is closed or
-its disk is full, a failed record is released instead, and the worker stops.
+When a command fails, the last line that it wrote to standard error is stored as the failure reason. A failure
+does not count as an attempt if the worker's own standard output is closed or goes to a full disk. In that
+case the record returns to the queue, and the worker stops.
 
-Start any number of workers, on any machine. Each record goes to one worker at a time, and records with
-the same key are processed in order. A record may be delivered twice, for example after a crash. Ctrl-C or
-SIGTERM lets running commands finish. A second signal, or the end of --grace-period, sends the commands SIGTERM
-(and SIGKILL 10 s later) and releases their records.";
+You can start any number of workers, on any machines. Each record goes to one worker at a time, and records
+with the same key are processed in order. A record might be delivered twice, for example after a crash.
+
+After Ctrl-C or SIGTERM, the worker waits for running commands to finish. If a second signal arrives or
+--grace-period ends, the worker sends SIGTERM to the commands, and SIGKILL 10 s later. The records that these
+commands were processing return to the queue.";
 
 /// Arguments of `pubsub work`.
 #[derive(Debug, Args)]
 pub(crate) struct WorkArgs {
     /// The topic
     topic: String,
-    /// Group whose workers share the records
+    /// Name of the consumer group; workers in the same group divide the topic's records among themselves
     #[arg(long, visible_alias = "group-id", value_name = "NAME")]
     group: String,
     /// Command to run for each record, with its arguments; this option must come last
@@ -72,14 +75,14 @@ pub(crate) struct WorkArgs {
     /// Stop a command that runs longer than this, and retry its record
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = time)]
     time_limit: Duration,
-    /// After Ctrl-C or SIGTERM, wait this long for running commands, then stop them and release their records
-    /// [default: until they exit]
+    /// After Ctrl-C or SIGTERM, wait this long for running commands to finish. Then stop the commands and return their records to
+    /// the queue [default: wait until the commands exit]
     #[arg(long, value_name = "TIME", value_parser = time_or_zero)]
     grace_period: Option<Duration>,
-    /// Exit after running N commands instead of at Ctrl-C
+    /// Exit after running the command N times instead of running until Ctrl-C
     #[arg(long, value_name = "N")]
     max: Option<u64>,
-    /// Exit when no records are left, including pending retries
+    /// Exit when no records are left to process and none are waiting for a retry
     #[arg(long)]
     until_empty: bool,
     /// Print only the output of the commands

@@ -55,7 +55,7 @@ impl Backup {
         let malformed = |reason: String| CallError::Malformed { broker: answer.broker.clone(), reason };
         let offset = |name: &str| {
             let value = answer.header(name).and_then(|text| text.parse().ok());
-            value.ok_or_else(|| malformed(format!("it has no {name}")))
+            value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
         let (mut batches, mut bytes) = (Vec::new(), answer.body.clone());
         while !bytes.is_empty() {

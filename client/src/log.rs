@@ -70,7 +70,7 @@ impl PartitionLog {
         let malformed = |reason: String| CallError::Malformed { broker: answer.broker.clone(), reason };
         let number = |name: &str| {
             let value = answer.header(name).and_then(|text| text.parse::<Offset>().ok());
-            value.ok_or_else(|| malformed(format!("it has no {name}")))
+            value.ok_or_else(|| malformed(format!("it has no valid {name} header")))
         };
         let (high_watermark, log_end) = (number(HIGH_WATERMARK_HEADER)?, number(LOG_END_HEADER)?);
         let (mut batches, mut bytes) = (Vec::new(), answer.body.clone());

@@ -16,7 +16,8 @@ pub struct Arguments {
     /// Port to listen on; 0 picks a free one.
     #[arg(long, env = "DISCOVERY_PORT", default_value_t = 9090)]
     pub port: u16,
-    /// Secret shared by all processes of the cluster, at least 16 bytes. Registrations and updates are signed with it.
+    /// Secret shared by all processes of the cluster, at least 16 bytes. The secret signs the brokers' registrations and the
+    /// address updates that this service sends to brokers.
     #[arg(
         long,
         env = "PUBSUB_CLUSTER_SECRET",
@@ -31,10 +32,11 @@ pub struct Arguments {
     /// Use only encrypted connections to brokers.
     #[arg(long, env = "PUBSUB_TLS_ONLY")]
     pub tls_only: bool,
-    /// Initial voters of a new cluster, for brokers that do not set VOTERS. Can be empty.
+    /// Ids of the brokers that vote on metadata changes in a new cluster. Brokers use this list if they do not set VOTERS. The
+    /// list can be empty.
     #[arg(long, env = "GENESIS_VOTERS", default_value = "1,2,3")]
     pub genesis_voters: String,
-    /// Exit when standard input is closed. For supervisors.
+    /// Exit when standard input is closed, so that the service stops with the process that started it.
     #[arg(long)]
     pub stop_on_stdin_eof: bool,
 }

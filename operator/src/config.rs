@@ -28,15 +28,15 @@ pub enum Command {
     Run(Box<RunArguments>),
     /// Print the CRDs for Topic, Grant and Subscription, for `kubectl apply -f -`.
     Crd,
-    /// Remove the operator's finalizer from all Topics, before uninstalling. Topics and records are kept. A running operator is
-    /// paused for two minutes.
+    /// Remove the operator's finalizer from all Topic resources; run this before you uninstall the operator. The topics and their
+    /// records are kept. If an operator is still running, this command pauses it for two minutes.
     Release(ReleaseArguments),
 }
 
 /// Where the operator lives and what it watches.
 #[derive(Clone, Debug, Args)]
 pub struct PlaceArguments {
-    /// Namespaces to watch: `own`, `all`, or a list such as `team-a,team-b`.
+    /// Namespaces to watch: `own` (the operator's namespace), `all`, or a list such as `team-a,team-b`.
     #[arg(long, env = "PUBSUB_WATCH", default_value = "own")]
     pub watch: String,
     /// Namespace of the operator itself, of its Lease and of the brokers.
@@ -68,19 +68,23 @@ pub struct RunArguments {
     /// Use only encrypted connections to brokers.
     #[arg(long, env = "PUBSUB_TLS_ONLY")]
     pub tls_only: bool,
-    /// Name of the brokers' StatefulSet. If the StatefulSet no longer exists, finalizers of deleted Topics are removed immediately.
+    /// Name of the brokers' StatefulSet. If the StatefulSet no longer exists, the operator removes the finalizer of a deleted
+    /// Topic immediately.
     #[arg(long, env = "PUBSUB_STATEFULSET")]
     pub statefulset: Option<String>,
-    /// Namespaces, besides the operator's, whose Topics are allowed to adopt unmanaged topics: a list such as `team-a,team-b`, or `*`.
+    /// Namespaces whose Topic resources are allowed to adopt unmanaged topics, such as topics created through the API. Give a
+    /// list such as `team-a,team-b`, or `*` for all. The operator's own namespace is always allowed.
     #[arg(long, env = "PUBSUB_ADOPT_UNMANAGED", value_delimiter = ',')]
     pub adopt_unmanaged: Vec<String>,
-    /// Seconds between periodic reconciliations of each Topic, with a jitter of one third.
+    /// Seconds between periodic reconciliations of each Topic. Each interval varies randomly by up to one third.
     #[arg(long, env = "PUBSUB_RESYNC_SECONDS", default_value_t = 30)]
     pub resync_seconds: u64,
-    /// Seconds that the operator waits for a broker to respond before it removes a deleted Topic's finalizer.
+    /// Seconds for which the operator tries to delete a topic on the brokers after its Topic resource is deleted. After that
+    /// time, the operator gives up and removes the resource's finalizer.
     #[arg(long, env = "PUBSUB_DELETION_DEADLINE_SECONDS", default_value_t = 300)]
     pub deletion_deadline_seconds: u64,
-    /// Seconds for which a Topic keeps its last status when no broker responds. After that, its Ready condition is Unknown.
+    /// Seconds for which a Topic keeps its last status when no broker responds. After that time, the Topic's Ready condition
+    /// becomes Unknown.
     #[arg(long, env = "PUBSUB_OBSERVATION_SECONDS", default_value_t = 60)]
     pub observation_seconds: u64,
     /// Number of Topics that are reconciled concurrently.
@@ -95,10 +99,10 @@ pub struct RunArguments {
     /// Port of the listener for /metrics, /livez and /readyz; 0 picks a free one.
     #[arg(long, env = "OPERATOR_PORT", default_value_t = 8090)]
     pub port: u16,
-    /// `text` or `json`.
+    /// Log format: `text` or `json`.
     #[arg(long, env = "PUBSUB_LOG_FORMAT", default_value = "text", value_parser = ["text", "json"])]
     pub log_format: String,
-    /// Exit when standard input is closed. For supervisors.
+    /// Exit when standard input is closed, so that the operator stops with the process that started it.
     #[arg(long)]
     pub stop_on_stdin_eof: bool,
 }
@@ -109,7 +113,8 @@ pub struct ReleaseArguments {
     /// Where it lives.
     #[command(flatten)]
     pub place: PlaceArguments,
-    /// Namespaces whose Topics keep their finalizers because an operator still manages them, such as `team-a,team-b`.
+    /// Keep the finalizers of the Topics in these namespaces, such as `team-a,team-b`. List the namespaces that an operator still
+    /// manages.
     #[arg(long, env = "PUBSUB_EXCEPT", value_delimiter = ',')]
     pub except: Vec<String>,
 }

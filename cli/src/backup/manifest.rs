@@ -196,10 +196,13 @@ impl Manifest {
         if let Some((file, ..)) =
             files.chain(manifest.grants.iter().map(SavedFile::checksum)).find(|(file, ..)| !inside(file))
         {
-            return Err(wrong(format!("{} is outside the backup", file.display())));
+            return Err(wrong(format!("it refers to {}, which is outside the backup", file.display())));
         }
         if let Some((topic, _)) = manifest.logs().find(|(_, log)| log.start > log.end) {
-            return Err(wrong(format!("a partition of topic {} ends before it starts", topic.name)));
+            return Err(wrong(format!(
+                "a partition of topic {} ends before it starts, according to its saved offsets",
+                topic.name
+            )));
         }
         Ok(Some(manifest))
     }

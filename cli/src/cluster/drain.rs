@@ -61,7 +61,9 @@ async fn until_drained(client: &Client, mut state: BrokerDescription) -> Result<
         tokio::time::sleep(LOOK_EVERY).await;
         let brokers = client.admin().brokers().await?.brokers;
         let found = brokers.into_iter().find(|broker| broker.broker_id == state.broker_id);
-        state = found.ok_or_else(|| Failure::local("the broker is no longer listed"))?;
+        state = found.ok_or_else(|| {
+            Failure::local("the broker being drained is no longer in the cluster's broker list")
+        })?;
     }
     Ok(state)
 }

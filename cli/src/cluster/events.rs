@@ -21,7 +21,7 @@ pub(crate) struct EventsArgs {
     /// Start after the event with this id; `0` starts at the oldest retained event
     #[arg(long, value_name = "ID")]
     after: Option<String>,
-    /// Maximum number of events to show; the newest ones, unless --after is given
+    /// Maximum number of events to show. Without --after, the newest events are shown
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=i64::from(EVENTS_LIST_MAX)))]
     limit: u32,
     #[command(flatten)]
@@ -59,7 +59,9 @@ async fn follow(admin: &Admin, after: Option<String>, output: OutputArgs) -> Res
                     format!("{time}  {kind:<20} {about:<24} {details}")
                 }
             }),
-            Observed::Reset => say("events may be missing here: this broker has a different event history"),
+            Observed::Reset => say(
+                "events may be missing here: the broker that now sends them has a different event history",
+            ),
         }
         if let Some(text) = crate::output::failure() {
             return Err(Failure::local(text));

@@ -19,9 +19,16 @@ Examples:
   pubsub cluster recover --brokers http://a:8080,http://b:8080
   pubsub cluster recover --brokers http://a:8080,http://b:8080 --lost 2 --lost 3
 
-A cluster needs a majority of its voters. If too many volumes are permanently lost, this command makes the broker with
-the newest metadata the only voter. Without --lost it changes nothing and reports what would be missing. Records that
-only the lost volumes held are LOST. After the recovery, start the lost brokers on empty volumes: they regain their replicas and votes.";
+Voters are the brokers that vote on changes to the cluster's metadata. A cluster works only while a majority
+of its voters is available. Use this command when so many voters have permanently lost their volumes that no
+majority is left. The command picks the surviving broker that has the newest metadata, and makes that broker
+the only voter.
+
+Without --lost, the command changes nothing and only reports which data would be missing after a recovery.
+Records that were stored only on the lost volumes are LOST.
+
+After the recovery, start the lost brokers with empty volumes. These brokers then get their replicas back and
+become voters again.";
 
 /// How long partitions without a copy in sync are given to others: some of those must register first.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
@@ -31,7 +38,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// Arguments of `pubsub cluster recover`.
 #[derive(Debug, Args)]
 pub(crate) struct FoundAnewArgs {
-    /// A voter whose volume is permanently lost; repeat it for each one
+    /// Id of a voter whose volume is permanently lost; repeat the option for each such voter
     #[arg(long = "lost", value_name = "ID")]
     lost: Vec<u32>,
     #[command(flatten)]
@@ -198,7 +205,7 @@ fn shown(plan: &Plan) -> String {
         return match plan.incomplete.len() {
             0 => begun,
             count => format!(
-                "{begun}\n\n{count} partition(s) have no leader yet. Once their brokers are running, run:\n  \
+                "{begun}\n\n{count} partition(s) have no leader yet. Once the brokers that hold their replicas are running, run:\n  \
                  pubsub topic elect TOPIC --unclean --yes-lose-records\n\n{rows}"
             ),
         };
@@ -211,10 +218,10 @@ fn shown(plan: &Plan) -> String {
         ),
     };
     let next = match plan.lost.is_empty() {
-        true => "Every voter responds, so an election may be in progress. If there is still no controller in a minute, use \
-                 --lost to name the voters that run on an old copy of their volume."
+        true => "Every voter responds, so an election may be in progress. If there is still no controller in a minute, \
+                 find the voters that were started from an old copy of their volume, and name them with --lost."
             .to_owned(),
-        false => format!("If these volumes cannot be restored:\n  pubsub cluster recover{lost} --brokers {address}"),
+        false => format!("If the lost volumes cannot be restored, run:\n  pubsub cluster recover{lost} --brokers {address}"),
     };
     format!(
         "Broker {broker} ({address}) has the newest metadata and would become the controller. {missing}\n\nNothing was \

@@ -18,19 +18,20 @@ const SILENT_MAX: Duration = Duration::from_secs(5);
 /// Arguments of `pubsub cluster leave`.
 #[derive(Debug, Args)]
 pub(crate) struct LeaveArgs {
-    /// Client listener of the broker that is about to be stopped
+    /// URL at which clients reach the broker that you want to stop
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8080")]
     broker: String,
-    /// Peer listener of that broker. Requests are signed with PUBSUB_CLUSTER_SECRET
+    /// URL at which other brokers reach the broker that you want to stop. The command signs its requests to this URL with the
+    /// secret in PUBSUB_CLUSTER_SECRET
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:5000")]
     peer: String,
-    /// Minimum wait, so that clients are routed to other brokers first
+    /// Wait at least this long, so that there is time to route clients to other brokers
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     linger: u64,
-    /// Maximum wait, after which the exit code is 1
+    /// Wait at most this long. If the broker still cannot be stopped safely, exit with code 1
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     within: u64,
-    /// Make a running `pubsub cluster leave` stop waiting, so that the broker can stop now
+    /// Tell a `pubsub cluster leave` that is already running for this broker to stop waiting, so that the broker can stop now
     #[arg(long)]
     now: bool,
 }

@@ -24,9 +24,12 @@ Examples:
   pubsub group set alerts --topic orders.dead --dead-letters all
   pubsub group describe mailers                               shows the settings
 
-The group need not exist yet. Filters: `header:NAME=TEXT` and `key=TEXT` match exactly;
-`header:NAME^=TEXT` and `key^=TEXT` match a prefix. A record is delivered only if it matches all filters.
-Only = and ^= are supported. Do not put spaces or quotes around NAME or TEXT.";
+These settings apply when the group processes the topic as a work queue, in which workers acknowledge each
+record separately (see the `work` command). The group does not have to exist yet.
+
+The filters `header:NAME=TEXT` and `key=TEXT` match a header or key that equals TEXT. The filters
+`header:NAME^=TEXT` and `key^=TEXT` match a header or key that starts with TEXT. There are no other operators.
+Do not put spaces or quotes around NAME or TEXT. A record is delivered only if it matches all filters.";
 
 /// Arguments of `pubsub group set`.
 #[derive(Debug, Args)]
@@ -40,16 +43,19 @@ pub(crate) struct SetArgs {
     /// Dead-letter a record after this many failed attempts [default: 10]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(WORK_ATTEMPTS_MAX)))]
     max_attempts: Option<u32>,
-    /// Redeliver a record that is not acknowledged or renewed within this time, 1s to 12h [default: 30s]
+    /// Visibility timeout, from 1s to 12h. A record is redelivered if its worker neither acknowledges it nor extends the timeout
+    /// within this time [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = ack_wait)]
     ack_wait: Option<Duration>,
     /// The dead-letter topic; `none` restores the default, TOPIC.dead
     #[arg(long, value_name = "TOPIC|none")]
     dead_letter_topic: Option<String>,
-    /// Which dead letters the group receives from this topic: only its own, or those of every group. Skipped dead letters are counted [default: own]
+    /// Applies when --topic is a dead-letter topic. With `own`, the group receives only the records that this group
+    /// dead-lettered; those of other groups are skipped and counted. With `all`, it receives every group's dead letters [default:
+    /// own]
     #[arg(long, value_name = "own|all", value_parser = dead_letter_mode)]
     dead_letters: Option<DeadLetterMode>,
-    /// Process the records of a key one at a time, in order [default: true]
+    /// Process records that have the same key one at a time, in order [default: true]
     #[arg(long, value_name = "true|false")]
     ordered: Option<bool>,
     /// Deliver only matching records; can be repeated. `none` removes the filter
@@ -172,7 +178,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
     let skipped = match work.skipped_dead_letters {
         0 => String::new(),
         count => format!(
-            ", {count} of other groups skipped (to receive them: --dead-letters all, then reset the group)"
+            ", {count} of other groups skipped (to receive them, set --dead-letters all and reset the group)"
         ),
     };
     // Brokers never copy a dead letter again, whatever the settings.

@@ -91,7 +91,7 @@ impl LocalPlan {
     fn port(&self, base: u16, id: u32, option: &str) -> Result<u16, String> {
         let id = u16::try_from(id).expect("a local cluster has few brokers");
         base.checked_add(id)
-            .ok_or_else(|| format!("{option} {base} needs ports above 65535: choose a smaller one"))
+            .ok_or_else(|| format!("{option} {base} needs ports above 65535: choose a lower base port"))
     }
 
     /// Returns the ports that can't be listened on now.

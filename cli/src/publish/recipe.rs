@@ -45,10 +45,12 @@ impl Refusal {
     fn no_json(error: &RecordError) -> Self {
         let unfinished = matches!(error, RecordError::NotJson(error) if error.is_eof());
         let hint = if unfinished {
-            "for a multi-line document, --whole publishes the file as one record; `jq -c . FILE | pubsub publish TOPIC --json` \
-             publishes one record per document, or with '.[]' instead of . one per array element"
+            "if the JSON spans several lines, add --whole to publish the file as one record. To publish one \
+             record per JSON document, use `jq -c . FILE | pubsub publish TOPIC --json`. For one record per \
+             array element, use `jq -c '.[]' FILE` in that pipeline"
         } else {
-            "without --json lines are published as text; `mlr --icsv --ojsonl cat FILE` converts CSV to JSON"
+            "to publish the lines as text, omit --json; to convert CSV to JSON, use \
+             `mlr --icsv --ojsonl cat FILE`"
         };
         Self { reason: format!("invalid JSON payload: {}", at_column(error)), hint: Some(hint) }
     }
@@ -129,7 +131,7 @@ impl Printed<'_> {
 fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord), Refusal> {
     // The parser would take the elements of an array for the fields of one record.
     if line.trim_start().starts_with('[') {
-        let hint = Some("an array of records must be the whole of a file or of standard input");
+        let hint = Some("an array of records is accepted only if the array is the entire input");
         return Err(Refusal {
             reason: "invalid record: expected a JSON object, not an array".to_owned(),
             hint,

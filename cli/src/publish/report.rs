@@ -96,7 +96,7 @@ impl Report {
             }
             Some(behind) => failure.hint(format!(
                 "{acked} record(s) were published, {behind} of them after line {line}; \
-                 --from-line {line} continues there and publishes those later records again"
+                 --from-line {line} continues at that line, but publishes those later records again"
             )),
         }
     }

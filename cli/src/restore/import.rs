@@ -76,7 +76,8 @@ impl Import<'_> {
             }
             tokio::time::sleep(COMMIT_WAIT).await;
         }
-        let text = format!("partition {} did not commit the restored records", self.log.partition);
+        let text =
+            format!("the records restored to partition {} were not replicated in time", self.log.partition);
         Err(Failure::local(text).hint("`pubsub cluster status` shows which brokers are missing"))
     }
 

@@ -16,7 +16,9 @@ use std::io::{Error, IsTerminal, Write};
 /// How a record is printed: each on one line, whatever it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Only the value. Text and binary data are printed unchanged if they fit on one line. Otherwise text is printed as a JSON string, and binary data as base64. Other values are printed as JSON
+    /// Only the value. Text and binary data that fit on one line are printed unchanged. Text that does not fit on one line is
+    /// printed as a JSON string, and binary data that does not fit is printed as base64. Other values, such as objects and
+    /// numbers, are printed as JSON
     Value,
     /// The whole record as one line of JSON
     Json,

@@ -73,8 +73,9 @@ impl Forms {
                 Ok(mut page) => {
                     if page.log_start > from {
                         say(&format!(
-                            "[WARN] partition {partition} was trimmed to offset {} while it was read: earlier Kafka records are \
-                             printed without their kafka field",
+                            "[WARN] in partition {partition}, the records before offset {} were deleted while this command \
+                             was reading them: any of these records that came from a Kafka producer is printed without \
+                             the `kafka` field, which an exact copy needs",
                             page.log_start
                         ));
                     }
@@ -85,7 +86,8 @@ impl Forms {
                     if matches!(error.code(), Some(ErrorCode::RouteNotFound | ErrorCode::Unsupported)) =>
                 {
                     say(
-                        "[WARN] until all brokers are upgraded, Kafka records have no kafka field, and copies of them are not exact",
+                        "[WARN] until all brokers are upgraded, records from Kafka producers are printed without the \
+                         `kafka` field, so publishing this output does not create exact copies of them",
                     );
                     self.is_unsupported = true;
                 }

@@ -119,7 +119,7 @@ impl<'a> Session<'a> {
         match self.sink.pending() {
             0 => Ok(()),
             count => Err(Failure::local(format!(
-                "{count} record(s) were not read from the pipe, and are not committed"
+                "{count} record(s) were not read from the pipe by the next program, and are not committed"
             ))
             .hint("read the output while this command runs, or write it to a file")),
         }
@@ -235,7 +235,8 @@ impl<'a> Session<'a> {
             ));
             return Ok(());
         }
-        let text = format!("{} has no offset {offset} yet: the next record gets {end}", self.args.topic);
+        let text =
+            format!("{} has no offset {offset} yet: the next record gets offset {end}", self.args.topic);
         let hint =
             start::meant_as(offset).unwrap_or_else(|| "use --from latest to read new records".to_owned());
         Err(Failure::usage(text).hint(hint))
@@ -361,7 +362,7 @@ impl<'a> Session<'a> {
             && !quiet
         {
             say(&format!(
-                "[WARN] could not leave the group, so it rebalances after the session timeout: {error}"
+                "[WARN] could not leave the group, so the group rebalances only after the session timeout: {error}"
             ));
         }
         committed.map_err(failure_of)
@@ -387,7 +388,7 @@ impl<'a> Session<'a> {
                 }
                 Err(ConsumeError::Fenced { .. }) => {
                     self.warn(&format!(
-                        "partition {partition} has another consumer now, which resumes at the committed offset"
+                        "partition {partition} was reassigned to another consumer, which resumes at the committed offset"
                     ));
                     self.uncommitted.remove(&partition);
                     self.sink.forget(partition);

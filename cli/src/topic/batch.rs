@@ -18,10 +18,11 @@ use std::path::PathBuf;
 /// Arguments of `pubsub topic create-all`.
 #[derive(Debug, Args)]
 pub(crate) struct CreateAllArgs {
-    /// A YAML or JSON file with request bodies for `POST /admin/topics`, the output of `pubsub topic list -o json`, or
-    /// Kubernetes `Topic` manifests; `-` reads standard input
+    /// A YAML or JSON file that lists the topics; `-` reads standard input. The file can contain request bodies for `POST
+    /// /admin/topics`, the output of `pubsub topic list -o json`, or Kubernetes `Topic` manifests
     file: PathBuf,
-    /// Replace the current owners of existing topics with those in the file
+    /// For topics that already exist, replace the owner (the program that manages the topic, such as the operator) with the owner
+    /// in the file
     #[arg(long)]
     take_ownership: bool,
     #[command(flatten)]

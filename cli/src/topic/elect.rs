@@ -12,16 +12,16 @@ use pubsub_core::ids::BrokerId;
 pub(crate) struct ElectArgs {
     /// The topic's name
     name: String,
-    /// One partition [default: all]
+    /// Elect a leader only for this partition [default: all partitions]
     #[arg(long)]
     partition: Option<u32>,
     /// The broker to elect as leader [default: the preferred replica]
     #[arg(long, value_name = "ID")]
     broker_id: Option<u32>,
-    /// Elect an out-of-sync replica for partitions without a leader: acknowledged records are LOST
+    /// If a partition has no leader, elect an out-of-sync replica. Acknowledged records that this replica does not have are LOST
     #[arg(long, requires = "yes_lose_records")]
     unclean: bool,
-    /// Confirm that records may be lost permanently
+    /// Confirm that --unclean can lose records permanently
     #[arg(long, requires = "unclean")]
     yes_lose_records: bool,
     #[command(flatten)]

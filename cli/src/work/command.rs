@@ -93,7 +93,7 @@ impl Command {
             Ok(child) => child,
             Err(error) if error.kind() == ErrorKind::ArgumentListTooLong => {
                 return Outcome::Hopeless(
-                    "key and headers are too long for environment variables".to_owned(),
+                    "the record's key and headers are too long for environment variables".to_owned(),
                 );
             }
             Err(error) => return Outcome::CannotRun(format!("can't run {name}: {error}")),

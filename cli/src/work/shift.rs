@@ -142,7 +142,8 @@ impl<'a> Shift<'a> {
                 let given_back = Failed::release(&reason);
                 self.broken.take();
                 self.break_off(
-                    Failure::local(reason).hint("the record was released, and the worker stopped"),
+                    Failure::local(reason)
+                        .hint("the record was returned to the queue, and the worker stopped"),
                 );
                 // The worker is to know of it before it asks for the next record, which may be the same one.
                 tokio::task::yield_now().await;

@@ -14,7 +14,8 @@ const FOREIGN_TEXT_MAX: usize = 200;
 pub(super) fn problem_of(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
     let mut problem = serde_json::from_slice(body).unwrap_or_else(|_| {
         let text: String = String::from_utf8_lossy(body).chars().take(FOREIGN_TEXT_MAX).collect();
-        let detail = if text.trim().is_empty() { format!("status {status} without a reason") } else { text };
+        let detail =
+            if text.trim().is_empty() { format!("HTTP status {status} without a reason") } else { text };
         Problem { status: status.as_u16(), ..Problem::new(ErrorCode::Other, detail) }
     });
     let seconds =

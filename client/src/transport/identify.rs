@@ -122,7 +122,10 @@ impl Transport {
                 Some(identity)
             }
             Trust::Unknown => {
-                return Err(unreached(format!("{broker}: not used, the cluster id is unknown")));
+                return Err(unreached(format!(
+                    "{broker}: not used, because the cluster id is unknown, so the client cannot verify that \
+                     this broker belongs to the cluster"
+                )));
             }
         };
         let sent =
