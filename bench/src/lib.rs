@@ -17,7 +17,7 @@ use pubsub_core::record::{BatchBuilder, ValueKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Measures a running cluster. Sends traffic to the brokers that you name and to nobody else.
+/// Measures a running cluster. Sends traffic only to the cluster that --brokers points to.
 ///
 /// Examples
 ///   pubsub-bench publish --brokers http://127.0.0.1:8081 --topic bench --clients 64
@@ -28,16 +28,16 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Parser)]
 #[command(name = "pubsub-bench", version, verbatim_doc_comment)]
 pub struct Args {
-    /// The workload.
+    /// The kind of load to generate.
     #[arg(value_enum)]
     mode: Mode,
     /// Broker URL; if you give a list, only the first is used. Requests go to the topic's leader unless --spread is set.
     #[arg(long, env = "PUBSUB_BROKERS", default_value = "http://127.0.0.1:8081")]
     brokers: String,
-    /// The topic; it must exist.
+    /// The topic to publish to or read from; it must already exist.
     #[arg(long, default_value = "bench")]
     topic: String,
-    /// Connections, each with one request in flight.
+    /// Number of connections. Each has one request in flight, or one per stream with --streams.
     #[arg(long, default_value_t = 64)]
     clients: usize,
     /// Concurrent HTTP/2 streams per connection; 0 uses HTTP/1.1.
@@ -46,13 +46,13 @@ pub struct Args {
     /// Size of each record's value, in bytes.
     #[arg(long, default_value_t = 100)]
     bytes: usize,
-    /// Records per batch (bulk) or per response (poll, take).
+    /// Records per batch in mode bulk, or maximum records per response in modes poll and take.
     #[arg(long, default_value_t = 1000)]
     records: usize,
     /// How long to measure, in seconds; at most 300.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Use the given broker even if it is not the leader.
+    /// Send requests to the broker in --brokers, even if it is not the topic's leader.
     #[arg(long)]
     spread: bool,
 }
@@ -60,17 +60,17 @@ pub struct Args {
 /// Kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Mode {
-    /// One JSON record per request.
+    /// Publish one JSON record per request.
     Publish,
-    /// One binary batch per request.
+    /// Publish one binary batch of records per request.
     Bulk,
-    /// Read the topic from its start repeatedly, with full-size responses.
+    /// Read the topic from its start repeatedly, asking for --records records per request.
     Poll,
-    /// Streams of server-sent events that read the topic from its current end.
+    /// Read newly published records through streams of server-sent events.
     Stream,
-    /// Long polls that read the topic from its current end.
+    /// Read newly published records with long polls.
     Wait,
-    /// Workers of one group that take single records and acknowledge them.
+    /// Use the topic as a work queue: workers of one group take records and acknowledge each one.
     Take,
 }
 

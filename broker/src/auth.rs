@@ -25,14 +25,14 @@ const TOLD_EVERY: Duration = Duration::from_secs(60);
 /// Whether requests must say who sends them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum AccessMode {
-    /// Anybody may do everything.
+    /// Allow every request, without authentication.
     #[default]
     Off,
-    /// The same, and what `on` would refuse is logged.
+    /// Allow every request, but log the requests that `on` would reject.
     Warn,
-    /// Only what a grant allows.
+    /// Require a token, and allow only the requests that the caller has permission for.
     On,
-    /// As the cluster was founded: `on` if it was with this setting, `off` in older ones.
+    /// Act as `on` if the cluster was created with `auto`, and as `off` in older clusters.
     Auto,
 }
 

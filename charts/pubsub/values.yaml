@@ -27,19 +27,22 @@ image:
 
 # The broker StatefulSet. A broker's id is its pod's ordinal + 1.
 broker:
-  # Number of brokers. Three tolerate the loss of one. Read README.md before you lower it.
+  # Number of brokers. A cluster of three tolerates the loss of one. Before you lower the number, read "Brokers and zones" in
+  # README.md.
   replicaCount: 3
-  # Number of brokers that bootstrap a new cluster and become its voters. With null, all brokers up to three. Upgrades never lower it.
+  # Number of brokers that bootstrap a new cluster and become its voters (the brokers that elect the controller). If null, the number
+  # is replicaCount, but at most three. An upgrade never lowers the number.
   founders: null
   # Multiplier for all protocol timeouts: 1 on ordinary networks, up to 100 on slow networks or overloaded machines.
   timeoutScale: 1
   # Log filter, e.g. info or pubsub_broker=debug,info.
   log: info
-  # Publishes are rejected when the volume has fewer free bytes than this. With null, 5 % of the volume and at least 256 MiB.
+  # Publishes are rejected when the volume has fewer free bytes than this. If null, the threshold is 5 % of the volume, but at
+  # least 256 MiB.
   minFreeBytes: null
   # Shrink the database file at each broker start, returning the space of deleted records to the volume.
   vacuum: false
-  # Origins (CORS) whose web pages may read responses and make changes. ["*"] allows any origin.
+  # Origins (CORS) whose web pages are allowed to read responses and make changes. ["*"] allows any origin.
   corsOrigins: []
   # Compute resources of each broker.
   resources:
@@ -55,24 +58,25 @@ broker:
     port: 8080
     # Annotations of the Service.
     annotations: {}
-  # Maximum time for stopping a broker, in seconds. It keeps running until it is safe to stop, then takes up to six seconds to
-  # transfer leadership and close its files. Deleting a namespace that contains brokers takes half of this time.
+  # Maximum time for stopping a broker, in seconds. A terminating broker keeps running until the cluster can do without it. The
+  # broker then takes up to six seconds to transfer leadership and close its files. Deleting a namespace that contains brokers takes
+  # half of this maximum time.
   terminationGracePeriodSeconds: 90
   # Seconds between a pod's removal from the Service and SIGTERM, so that no request reaches a closed port.
   preStopSleepSeconds: 3
-  # Seconds that a broker must be ready before a rolling update continues. A broker is ready once its replicas are in sync and, after
-  # a volume replacement, it votes again.
+  # Seconds that a broker must be ready before a rolling update continues. A broker is ready once its replicas are in sync. A voter
+  # whose volume was replaced must also have regained its vote.
   minReadySeconds: 10
-  # Allow an upgrade while some brokers are not ready. Use it for an upgrade that repairs them.
+  # Allow an upgrade while some brokers are not ready. Set this if the purpose of the upgrade is to repair those brokers.
   upgradeWhileMissing: false
   # Limits how many brokers can be evicted at the same time.
   podDisruptionBudget:
     # Create a PodDisruptionBudget.
     enabled: true
-    # Maximum number of brokers that evictions may make unavailable.
+    # Maximum number of brokers that can be unavailable because of evictions.
     maxUnavailable: 1
-  # How brokers are spread. With null they prefer different nodes, and different zones unless affinity has a podAntiAffinity. A
-  # constraint without a labelSelector gets the brokers' selector.
+  # Topology spread constraints of the broker pods. If null, brokers prefer different nodes. They then also prefer different zones,
+  # unless affinity has a podAntiAffinity. If a constraint has no labelSelector, the chart adds one that selects the brokers.
   topologySpreadConstraints: null
   # Node and pod affinity.
   affinity: {}
@@ -95,11 +99,11 @@ broker:
 persistence:
   # Store records on persistent volumes.
   enabled: true
-  # Must be true if persistence is disabled. A deleted pod then loses its records, and deleting all pods loses all data.
+  # Must be true if persistence is disabled. Without persistence, a deleted pod loses its records, and deleting all pods loses all data.
   acceptDataLoss: false
   # Size of each volume. To change it for an existing StatefulSet, see UPGRADING.md.
   size: 10Gi
-  # Storage class. Defaults to that of the cluster. Use block or local storage: brokers reject network file systems.
+  # Storage class. Defaults to the cluster's default class. Use block or local storage: brokers reject network file systems.
   storageClass: ""
   # Access mode: ReadWriteOnce, or ReadWriteOncePod if the storage supports it.
   accessMode: ReadWriteOnce
@@ -137,12 +141,13 @@ discovery:
 operator:
   # Install the operator.
   enabled: true
-  # Number of pods. One is active, and the others are standbys that wait for its Lease.
+  # Number of pods. One is active, and the others are standbys that wait to take over its Lease.
   replicaCount: 1
   # Namespaces to watch: own (the release namespace), all (needs a ClusterRole), or a list. Two operators must not watch the same
   # namespace.
   watch: own
-  # Namespaces, besides the release namespace, whose Topics may adopt unmanaged topics with their records. ["*"] allows all.
+  # Namespaces, besides the release namespace, whose Topic objects are allowed to adopt an unmanaged topic and its records. An
+  # unmanaged topic is an existing topic that no Topic object owns. ["*"] allows all namespaces.
   adoptUnmanaged: []
   # Deletion of Topic objects.
   deletion:
@@ -175,7 +180,7 @@ operator:
 
 # The CustomResourceDefinitions of Topic, Subscription and Grant.
 crds:
-  # Install them with the chart. They are kept on uninstall, because deleting one deletes all its objects.
+  # Install the CRDs with the chart. They are kept on uninstall, because deleting a CRD deletes all objects of its kind.
   install: true
 
 # Topic objects to create with the release, e.g. [{name: orders, spec: {partitions: 3}}]. They are kept on uninstall.
@@ -183,26 +188,27 @@ topics: []
 
 # Authentication and authorization. See `docs/operations/access.md` in the project.
 auth:
-  # Client authentication: "on"; "warn" (allow all requests, and log those that "on" would reject); "off"; or "auto" (on if the
-  # cluster was created in this mode, off if version 0.1.0 created it).
+  # Client authentication: "on", "warn", "off" or "auto". "warn" allows all requests, and logs those that "on" would reject. "auto"
+  # means "on" if the cluster was created with "auto", and "off" if version 0.1.0 created the cluster.
   mode: auto
-  # Service accounts with full access, e.g. [ops/deployer, "tools/*"]. With null, all accounts of the release namespace.
+  # Service accounts with full access, e.g. [ops/deployer, "tools/*"]. If null, all service accounts in the release namespace have
+  # full access.
   admins: null
   # Name of a Secret with the key cluster-secret (at least 16 bytes), which signs requests between brokers, discovery and the
-  # operator. The optional key cluster-secret-other is also accepted, for rotation. If empty, the chart generates a secret and keeps
-  # it.
+  # operator. During a rotation, the optional key cluster-secret-other holds a second secret whose signatures are also accepted. If
+  # no name is given, the chart generates a Secret and keeps it across upgrades.
   existingSecret: ""
 
 # TLS for clients. Traffic between brokers, discovery and the operator is always encrypted.
 tls:
   # Accept https:// on the client port, in addition to http://.
   enabled: false
-  # Reject http://. Set it once all clients use TLS.
+  # Reject http:// connections. Set this once all clients use TLS.
   only: false
   # Name of a Secret with tls.crt and tls.key. Brokers load renewed certificates without a restart.
   existingSecret: ""
   # The cert-manager issuer for the certificate. Without an issuer or existingSecret, the chart generates a CA and a certificate and
-  # keeps them.
+  # keeps them across upgrades.
   issuerRef:
     # Name of the issuer.
     name: ""
@@ -221,13 +227,13 @@ kafka:
   outside:
     # Create this Service, on port 9095.
     enabled: false
-    # The host:port at which these clients reach it. Defaults to localhost:9095, which suits kubectl port-forward.
+    # The host:port at which clients reach this Service. Defaults to localhost:9095, which suits kubectl port-forward.
     address: ""
     # Settings of this Service.
     service:
       # ClusterIP, NodePort or LoadBalancer. Enable TLS before you expose it outside the cluster.
       type: ClusterIP
-      # Node port, which must match the port in address. With null, Kubernetes chooses one.
+      # Node port, which must match the port in kafka.outside.address. With null, Kubernetes chooses one.
       nodePort: null
       # Annotations of the Service.
       annotations: {}
@@ -251,10 +257,11 @@ podSecurity:
 networkPolicy:
   # Create NetworkPolicies.
   enabled: true
-  # NetworkPolicy peers that may use the client port. If empty, all may. Brokers and the operator always may.
+  # NetworkPolicy peers that are allowed to use the client port. If empty, everyone is allowed. Brokers and the operator are always
+  # allowed.
   clientsFrom: []
-  # NetworkPolicy peers that may scrape metrics. If empty, all may when metrics.serviceMonitor.enabled is set; otherwise only clients
-  # may, and only from brokers.
+  # NetworkPolicy peers that are allowed to scrape metrics. If this is empty and metrics.serviceMonitor.enabled is set, everyone is
+  # allowed. If neither is set, only the brokers can be scraped, and only by peers that are allowed to use the client port.
   metricsFrom: []
 
 # Prometheus and Grafana integration.
@@ -265,17 +272,17 @@ metrics:
     enabled: false
     # Scrape interval.
     interval: 15s
-    # Labels by which Prometheus selects them.
+    # Labels by which Prometheus selects the ServiceMonitors.
     labels: {}
   # Alerts. Requires the Prometheus Operator's CustomResourceDefinitions.
   prometheusRule:
     # Create alerting rules. Requires metrics.serviceMonitor.enabled.
     enabled: false
-    # Labels by which Prometheus selects them.
+    # Labels by which Prometheus selects the alerting rules.
     labels: {}
   # A dashboard for Grafana's sidecar.
   dashboard:
     # Create a ConfigMap with the dashboard.
     enabled: false
-    # Labels by which the sidecar finds it.
+    # Labels by which the sidecar finds the ConfigMap.
     labels: {grafana_dashboard: "1"}

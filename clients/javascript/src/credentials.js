@@ -33,7 +33,7 @@ export class Bearer {
   constructor(token) {
     this.#given = (token || node?.env?.PUBSUB_TOKEN)?.trim();
     this.#podFile = [token, node?.env?.PUBSUB_TOKEN_FILE].includes('') ? '' : FILES.pod;
-    if (/[^\s!-~]/.test(this.#given ?? '')) throw new TypeError('the token contains invalid characters: copy it again');
+    if (/[^\s!-~]/.test(this.#given ?? '')) throw new TypeError('the token contains invalid characters: copy it again from its source');
   }
 
   /**

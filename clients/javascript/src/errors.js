@@ -6,7 +6,7 @@
  */
 
 /** Why a reader without a name can't commit. */
-export const UNNAMED = 'cannot commit without a name: set `group` or `consumer`';
+export const UNNAMED = 'cannot commit without a name: set `group` or `consumer`, the name under which offsets are stored';
 
 /** The base of every error of this package. */
 export class PubsubError extends Error {

@@ -316,7 +316,7 @@ export class Producer {
     this.#lanes.set(partition, lane);
     return lane.inTurn(async () => {
       const now = performance.now();
-      if (begun < until && now >= until) throw new Unavailable(0, now - begun, 'the deadline passed while earlier records were in flight');
+      if (begun < until && now >= until) throw new Unavailable(0, now - begun, 'the deadline passed while waiting for earlier publishes');
       try {
         const reply = await this.#transport.send({ ...request, headers: lane.begin(count), deadlineMs: until - now });
         lane.stored(count);

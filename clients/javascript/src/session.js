@@ -124,7 +124,7 @@ export class Member {
       this.#takenOver = error;
       this.end();
       const name = `${this.#consumer} of group ${this.#group}`;
-      this.#say(`consumer ${name} is stopping: another one with the same name now reads ${this.#topic}; omit the name, or make it unique`);
+      this.#say(`consumer ${name} is stopping: another consumer with that name now reads ${this.#topic}; omit the name, or make it unique`);
     }
     return this.#takenOver;
   }
@@ -138,7 +138,7 @@ export class Member {
     if (this.#group === undefined || start === undefined || start === 'committed' || places.length === 0) return;
     const some = places.slice(0, PLACES_TOLD_MAX).map(([partition, offset]) => `${offset} (partition ${partition})`);
     const list = some.join(', ') + (places.length > some.length ? ' …' : '');
-    const why = '`start` applies only where a group has no committed offset; use `pubsub group reset` to change it';
+    const why = '`start` applies only where a group has no committed offset; to move a committed offset, use `pubsub group reset`';
     this.#say(`group ${this.#group} resumes ${this.#topic} at ${list}: ${why}`);
   }
 

@@ -266,7 +266,7 @@ export class Transport {
     const isGiven = identity.given.includes(broker);
     if (!isGiven && identity.id === undefined) {
       await this.#identifyCluster(signal);
-      if (identity.id === undefined) return `${broker} is not used, because no configured address has reported its cluster id`;
+      if (identity.id === undefined) return `${broker} is not used yet: no configured broker has reported the expected cluster id`;
     }
     const limits = { patienceMs: Math.min(patienceMs, this.settings.answerTimeoutMs), signal };
     let text = '';
@@ -403,7 +403,7 @@ function problemOf(response, text) {
 function foreignDetail(response, text) {
   // Browsers don't tell more of a redirect than that it is one.
   if (response.type === 'opaqueredirect' || (response.status >= 300 && response.status < 400)) {
-    return `a redirect to ${response.headers.get('location') ?? 'elsewhere'} is not followed: use the address of a broker`;
+    return `got a redirect to ${response.headers.get('location') ?? 'elsewhere'}, which is not followed: use the address of a broker`;
   }
   return text.slice(0, FOREIGN_TEXT_MAX).trim() || `status ${response.status} with an empty body`;
 }

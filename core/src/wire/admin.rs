@@ -25,7 +25,7 @@ use crate::ids::{At, BrokerId, ClusterId, ControllerEpoch, LeaderEpoch, Offset, 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Response to `POST /admin/topics`: committed by a majority, and known to the responding broker.
+/// Response to `POST /admin/topics`. A majority of the voters has stored the topic, and the responding broker knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TopicCreated {
@@ -44,7 +44,7 @@ pub struct TopicCreated {
     pub id: TopicId,
     /// False if the topic already existed with the requested settings.
     pub created: bool,
-    /// The topic's owner, as set by the program that manages it.
+    /// Identifies the program that manages the topic, such as the Kubernetes operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<serde_json::Value>,
     /// Number of partitions.
@@ -59,14 +59,14 @@ pub struct TopicCreated {
     pub at: At,
 }
 
-/// The version of a metadata image.
+/// A version of the cluster's metadata.
 #[cfg(feature = "openapi")]
 #[derive(utoipa::ToSchema)]
 #[allow(dead_code, reason = "describes ids::At")]
 pub struct ImagePlace {
     /// Epoch of the controller.
     epoch: u64,
-    /// Increases with each change.
+    /// Increases with each metadata change.
     version: u64,
 }
 
@@ -77,12 +77,12 @@ pub struct Remains {
     /// The broker.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub broker_id: BrokerId,
-    /// Together with `version`, identifies its newest metadata.
+    /// Together with `version`, identifies the newest metadata that the broker has.
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub controller_epoch: ControllerEpoch,
     /// Increases with each metadata change.
     pub version: u64,
-    /// The voters, of which a majority is required.
+    /// The brokers that elect the controller. A majority of them must be running.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
     pub voters: Vec<BrokerId>,
     /// The last known addresses of all brokers.
@@ -95,9 +95,9 @@ pub struct Remains {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RemainsOfPartition {
-    /// Its topic.
+    /// The topic's name.
     pub topic: String,
-    /// Its number.
+    /// The partition's index within the topic.
     pub partition: u32,
     /// The last known in-sync replicas.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
@@ -130,7 +130,7 @@ pub struct ReassignRequest {
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PartitionMove {
-    /// Which.
+    /// The partition to move.
     pub partition: u32,
     /// The target replicas, preferred leader first.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
@@ -141,9 +141,9 @@ pub struct PartitionMove {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TopicDescription {
-    /// Its name.
+    /// The topic's name.
     pub topic: String,
-    /// Its name.
+    /// The topic's name, the same as `topic`.
     pub name: String,
     /// Its unique id, which changes if the topic is deleted and recreated.
     #[cfg_attr(feature = "openapi", schema(value_type = uuid::Uuid))]
@@ -191,7 +191,7 @@ pub struct PartitionDescription {
     /// Increases with every leader change.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub leader_epoch: LeaderEpoch,
-    /// Brokers that hold it, preferred leader first.
+    /// Brokers that hold a replica of the partition, preferred leader first.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
     pub replicas: Vec<BrokerId>,
     /// Replicas that hold every committed record.
@@ -205,7 +205,7 @@ pub struct PartitionDescription {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
     pub removing: Vec<BrokerId>,
-    /// The `min_isr` that still applies, because the topic's value was raised while too few replicas were in sync.
+    /// The previous `min_isr`, which still applies because too few replicas were in sync when `min_isr` was raised.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_min_isr: Option<u32>,
     /// The responding broker's leader epoch, if it leads the partition.
@@ -261,7 +261,7 @@ pub struct TopicDeleted {
     pub status: String,
     /// The topic's name.
     pub topic: String,
-    /// Its identity.
+    /// The unique id of the deleted topic.
     #[cfg_attr(feature = "openapi", schema(value_type = uuid::Uuid))]
     pub id: TopicId,
 }
@@ -272,13 +272,13 @@ pub struct TopicDeleted {
 pub struct TopicReplicas {
     /// The topic.
     pub topic: String,
-    /// Its leader.
+    /// Leader of partition 0.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>))]
     pub owner: Option<BrokerId>,
-    /// Its in-sync replicas, including the leader.
+    /// In-sync replicas of partition 0, including the leader.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
     pub isr: Vec<BrokerId>,
-    /// Its replicas.
+    /// Replicas of partition 0.
     pub replicas: Vec<ReplicaDescription>,
     /// Every partition.
     #[serde(default)]
@@ -294,9 +294,9 @@ pub struct ReplicaDescription {
     pub broker_id: BrokerId,
     /// Base URL of its client listener.
     pub api_base: String,
-    /// Whether it leads.
+    /// Whether this replica is the partition's leader.
     pub is_owner: bool,
-    /// Whether it holds every committed record.
+    /// Whether this replica is in sync, that is, holds every committed record.
     pub in_isr: bool,
 }
 
@@ -307,7 +307,7 @@ pub struct ControllerDescription {
     /// The responding broker.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub broker_id: BrokerId,
-    /// Whether it is the controller.
+    /// Whether the responding broker is the controller.
     pub this_broker_is_leader: bool,
     /// The controller.
     #[serde(default)]
@@ -333,9 +333,9 @@ pub struct Metadata {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<uuid::Uuid>))]
     pub cluster_id: Option<ClusterId>,
-    /// Version of the image.
+    /// Version of the cluster's metadata.
     pub version: u64,
-    /// Epoch of the controller that proposed the image.
+    /// Epoch of the controller that proposed this version of the metadata.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub controller_epoch: ControllerEpoch,
@@ -355,7 +355,7 @@ pub struct IsrOverview {
     /// The controller.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>))]
     pub leader_id: Option<BrokerId>,
-    /// By name.
+    /// The topics, by name.
     pub topics: BTreeMap<String, TopicIsr>,
 }
 
@@ -363,13 +363,13 @@ pub struct IsrOverview {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TopicIsr {
-    /// Its leader.
+    /// Leader of partition 0.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>))]
     pub owner: Option<BrokerId>,
-    /// Its other replicas.
+    /// Other replicas of partition 0.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
     pub followers: Vec<BrokerId>,
-    /// Its in-sync replicas, including the leader.
+    /// In-sync replicas of partition 0, including the leader.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
     pub isr: Vec<BrokerId>,
     /// Whether each replica's broker is alive.

@@ -73,7 +73,7 @@ pub struct PublishRecord<'a> {
     #[serde(borrow)]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: &'a RawValue,
-    /// A JSON object.
+    /// The record's headers, as a JSON object.
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<std::collections::BTreeMap<String, serde_json::Value>>))]
     pub headers: Option<&'a RawValue>,
@@ -82,11 +82,11 @@ pub struct PublishRecord<'a> {
     pub value_encoding: Option<Encoding>,
 }
 
-/// Several records to publish; atomic per partition.
+/// Several records to publish. The records for any one partition are stored either all or not at all.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PublishMany<'a> {
-    /// In order.
+    /// The records, in the order in which to publish them.
     #[serde(borrow)]
     pub records: Vec<PublishRecord<'a>>,
 }
@@ -104,7 +104,7 @@ pub const PRODUCER_SEQ_HEADER: &str = "producer-seq";
 pub struct Published {
     /// The topic.
     pub topic: String,
-    /// The partition that stored it.
+    /// The partition that stored the record.
     pub partition: u32,
     /// Its offset.
     pub offset: Offset,
@@ -125,7 +125,7 @@ pub struct Published {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Placed {
-    /// The partition that stored it.
+    /// The partition that stored the record.
     pub partition: u32,
     /// Its offset.
     pub offset: Offset,
@@ -150,7 +150,7 @@ pub struct PublishedMany {
 pub struct PublishedBatch {
     /// The topic.
     pub topic: String,
-    /// The partition that stored it.
+    /// The partition that stored the batch.
     pub partition: u32,
     /// Offset of the first record.
     pub base_offset: Offset,
@@ -175,7 +175,7 @@ pub struct PublishedBatch {
 pub struct Delayed {
     /// The topic.
     pub topic: String,
-    /// When the records become readable, in ms since 1970 by the clock of the broker that stores them.
+    /// When the records become readable, in ms since 1970, according to the clock of the broker that stores them.
     pub due_ms: i64,
     /// Number of delayed records.
     pub count: usize,
@@ -193,16 +193,16 @@ pub struct ReadRecord {
     pub ts_ms: i64,
     /// Its key.
     pub key: Option<String>,
-    /// With `base64`, the key is not UTF-8.
+    /// If `base64`, the key is not valid UTF-8 and `key` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_encoding: Option<Encoding>,
     /// The JSON text as it was published.
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Box<RawValue>,
-    /// With `base64`, the value is bytes.
+    /// If `base64`, the value is binary data and `value` is base64-encoded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value_encoding: Option<Encoding>,
-    /// A JSON object.
+    /// The record's headers, as a JSON object.
     #[cfg_attr(feature = "openapi", schema(value_type = std::collections::BTreeMap<String, serde_json::Value>))]
     pub headers: Box<RawValue>,
 }
@@ -217,7 +217,7 @@ pub struct Position {
     pub next_offset: Offset,
     /// The group's committed offset (−1: none).
     pub committed: i64,
-    /// Records below it are committed and may be read.
+    /// Records below this offset are committed and can be read.
     pub high_watermark: Offset,
     /// `high_watermark − next_offset`.
     pub lag: u64,
@@ -237,7 +237,7 @@ pub struct Polled {
     pub next_offset: Offset,
     /// The group's committed offset (−1: none).
     pub committed: i64,
-    /// Records below it are committed and may be read.
+    /// Records below this offset are committed and can be read.
     pub high_watermark: Offset,
     /// `high_watermark − next_offset`.
     pub lag: u64,
@@ -298,7 +298,7 @@ pub struct StreamPartition {
 pub struct SubscribeRequest {
     /// The topic.
     pub topic: String,
-    /// The group that shares its partitions.
+    /// The consumer group, whose members share the topic's partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub group_id: Option<GroupId>,
@@ -312,14 +312,14 @@ pub struct SubscribeRequest {
     /// Wait as a standby instead of being refused when no partition is free.
     #[serde(default)]
     pub standby: bool,
-    /// For an existing member, the last epoch that it received. It is fenced if its membership has ended.
+    /// For an existing member, the last `member_epoch` that it received. The request is rejected if that membership has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_epoch: Option<u64>,
-    /// With `member_epoch`: the partitions that the member is still reading. If omitted, it keeps all of them.
+    /// Used with `member_epoch`: the partitions that the member is still reading. If omitted, the member keeps all its partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owned: Option<Vec<u32>>,
-    /// Distinguishes processes that use the same consumer name: 1 to 64 random letters, digits, `.`, `_` or `-`. An instance that
-    /// joins without `member_epoch` takes over the name. The previous one gets `taken_over` and must not rejoin.
+    /// Distinguishes processes that use the same consumer name: 1 to 64 random letters, digits, `.`, `_` or `-`. A process that
+    /// joins without `member_epoch` takes over the name. The previous process gets an error with `taken_over` and must not rejoin.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
 }
@@ -337,7 +337,7 @@ pub struct UnsubscribeRequest {
     /// The member.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub consumer_id: ConsumerId,
-    /// The last epoch that the member received. A member of the same name that has joined since then is not removed.
+    /// The last `member_epoch` that the member received. If a newer member has joined under the same name, that one is not removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_epoch: Option<u64>,
 }
@@ -372,13 +372,13 @@ pub struct Subscribed {
     /// The responding broker.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub replica_id: BrokerId,
-    /// The consumer's assigned partitions; empty for a standby.
+    /// The consumer's assigned partitions; empty for a standby, which waits for a free partition.
     #[serde(default)]
     pub partitions: Vec<SubscribedPartition>,
     /// Increases with each change of the group's membership.
     #[serde(default)]
     pub member_epoch: u64,
-    /// The membership ends unless renewed (by a poll) within this time.
+    /// The membership ends unless the consumer polls within this time, in ms.
     #[serde(default)]
     pub session_timeout_ms: u64,
     /// All brokers of the cluster, for failover.
@@ -431,7 +431,7 @@ pub struct CommitRequest {
     /// Alternative to `offset`: the offset of the first unprocessed record, as returned by a poll.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_offset: Option<Offset>,
-    /// Whose position.
+    /// The group whose offset is committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub group_id: Option<GroupId>,
@@ -439,21 +439,21 @@ pub struct CommitRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub consumer_id: Option<ConsumerId>,
-    /// The last epoch that the member received. The commit is rejected if the partition was assigned to it later.
+    /// The last `member_epoch` that the member received. The commit is rejected if the member got the partition in a later epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_epoch: Option<u64>,
-    /// As in `/subscribe`.
+    /// The `instance` that this process sent to `/subscribe`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
 }
 
-/// Response to `POST /commit`: durable on every in-sync replica.
+/// Response to `POST /commit`. Every in-sync replica has stored the committed offset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Committed {
     /// The topic.
     pub topic: String,
-    /// Of which partition.
+    /// The partition.
     #[serde(default)]
     pub partition: u32,
     /// The stored committed offset (−1: none).

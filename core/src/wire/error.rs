@@ -189,7 +189,7 @@ pub struct FieldError {
     /// The type of error, e.g. `missing`, `json_invalid`, `greater_than_equal`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// Its location: `["query", "max_records"]`, `["body", "records", "2", "value"]`.
+    /// Where the invalid value is, e.g. `["query", "max_records"]` or `["body", "records", "2", "value"]`.
     pub loc: Vec<String>,
     /// What is expected.
     pub msg: String,
@@ -234,7 +234,7 @@ impl fmt::Display for Detail {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Problem {
-    /// Address of the code's description, relative to the broker.
+    /// URL of the error code's description, relative to the broker's address.
     #[serde(rename = "type", default)]
     pub kind: String,
     /// A short description of the code.
@@ -259,10 +259,10 @@ pub struct Problem {
     /// For `OUT_OF_ORDER`: the next sequence number that the responding broker expects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_sequence: Option<u64>,
-    /// For a publish to several partitions: the partition that failed. Others may have succeeded.
+    /// For a publish to several partitions: the partition that failed. The other partitions might have stored their records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
-    /// For `TOPIC_OWNED`: the topic's current owner.
+    /// For `TOPIC_OWNED`: the program that currently manages the topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<serde_json::Value>))]
     pub owner: Option<serde_json::Value>,
@@ -272,10 +272,10 @@ pub struct Problem {
     /// For `RECEIPT_EXPIRED`: the expired receipts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<String>,
-    /// A retry may succeed after this delay.
+    /// A retry might succeed after this delay, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// Whether the request may have taken effect despite the error. Absent for requests that change nothing.
+    /// Whether the request might have taken effect despite the error. Absent for requests that change nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ambiguous: Option<bool>,
 }

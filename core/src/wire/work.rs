@@ -11,7 +11,7 @@ use crate::ids::{BrokerId, ConsumerId, GroupId, Offset};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-/// Body of `POST /take`: requests records, and optionally acknowledges earlier ones.
+/// Body of `POST /take`: requests records from a work queue, and optionally acknowledges records taken earlier.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -28,7 +28,7 @@ pub struct TakeRequest {
     /// Maximum number of records, 1 to 1000; default 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_records: Option<u32>,
-    /// How long to wait for a record, ms; default 15000, at most 60000.
+    /// How long to wait for a record, in ms; default 15000, at most 60000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
     /// As in `POST /ack`.
@@ -59,7 +59,7 @@ pub struct TakeRequest {
 #[serde(from = "FlatRecord")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TakenRecord {
-    /// Send this back to acknowledge the record.
+    /// Identifies this delivery. Send it to `POST /ack` to acknowledge the record.
     pub receipt: String,
     /// The attempt number, starting at 1.
     pub attempt: u32,
@@ -99,14 +99,14 @@ impl From<FlatRecord> for TakenRecord {
 pub struct Taken {
     /// The topic.
     pub topic: String,
-    /// Reserved for this worker until they are acknowledged, or for `ack_wait_ms`.
+    /// The records. Each is reserved for this worker until it is acknowledged or `ack_wait_ms` has passed.
     pub records: Vec<TakenRecord>,
-    /// The visibility timeout in ms. `renew` restarts it.
+    /// The visibility timeout in ms. To restart it for a record, send the record's receipt in `renew`.
     pub ack_wait_ms: u64,
-    /// Receipts in the request whose records had already been redelivered or dead-lettered.
+    /// Receipts from the request that were rejected, because their records had already been redelivered or dead-lettered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<String>,
-    /// If there are no records, the reason.
+    /// If the response has no records, the reason why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting_for: Option<WaitingFor>,
     /// The responding broker.
@@ -139,15 +139,15 @@ pub struct AckRequest {
     /// Receipts of records to release for immediate redelivery, without counting an attempt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub back: Vec<String>,
-    /// The reason for `retry` and `dead`. The first 256 bytes are stored with a dead letter.
+    /// Why the records in `retry` and `dead` failed. The first 256 bytes are stored with a dead-lettered record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// For `retry`: the delay in ms. The default is 1 s, multiplied by four after each further failure.
+    /// Delay in ms before the records in `retry` are redelivered. Default: 1 s, multiplied by four after each further failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
 }
 
-/// Response to `POST /ack`: durable on every in-sync replica.
+/// Response to `POST /ack`. Every in-sync replica has stored the outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Acked {
@@ -175,7 +175,7 @@ pub struct GroupSettingsRequest {
     /// Visibility timeout in ms, 1000 to 43200000; default 30000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_wait_ms: Option<u64>,
-    /// The dead-letter topic; empty for `<topic>.dead`.
+    /// The dead-letter topic. An empty string selects the default, `<topic>.dead`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<String>,
     /// Whether records with the same key are processed one at a time; default true.
@@ -219,13 +219,13 @@ pub struct GroupWork {
     pub filter: Vec<Condition>,
     /// Where the group started.
     pub from: BeginAt,
-    /// Workers that wait for a record.
+    /// Number of workers that are waiting for a record.
     pub waiting_workers: u64,
-    /// Records in flight.
+    /// Number of records that workers have taken and not yet acknowledged.
     pub out: u64,
     /// Records that are waiting for a retry.
     pub retries: u64,
-    /// Records that are being dead-lettered.
+    /// Number of records that are being dead-lettered.
     pub dying: u64,
     /// Records that were deleted from the log before they were acknowledged, since the coordinator last changed.
     pub expired: u64,

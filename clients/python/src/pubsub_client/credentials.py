@@ -30,7 +30,7 @@ class Bearer:
     def __init__(self, token: Optional[str]) -> None:
         self._token = (token or os.environ.get("PUBSUB_TOKEN", "")).strip()
         if not self._token.isascii():
-            raise ValueError("the token contains invalid characters: copy it again")
+            raise ValueError("the token contains invalid characters: copy it again from its source")
         self._file = os.environ.get("PUBSUB_TOKEN_FILE") or TOKEN_FILE
         #: The last choice. Whoever gives an empty token, or an empty name of a file, wants it not to be shown.
         self._pod_file = "" if "" in (token, os.environ.get("PUBSUB_TOKEN_FILE")) else POD_TOKEN_FILE

@@ -31,7 +31,7 @@ __all__ = [
 
 
 #: Why a reader without a name can't commit.
-UNNAMED = "cannot commit without a name: set `group` or `consumer`"
+UNNAMED = "cannot commit without a name: set `group` or `consumer`, the name under which offsets are stored"
 
 
 class PubsubError(Exception):

@@ -290,7 +290,7 @@ def _take(turn: Turn, tries: Backoff) -> Steps[None]:
     yield turn
     if in_time and tries.left() == 0:
         turn.give_back()
-        raise Unavailable(0, tries.elapsed(), "the deadline passed while earlier records were in flight")
+        raise Unavailable(0, tries.elapsed(), "the deadline passed while waiting for earlier publishes")
 
 
 def _pieces(indices: Sequence[int], wires: Sequence[bytes]) -> Iterable[list[int]]:

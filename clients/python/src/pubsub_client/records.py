@@ -141,7 +141,7 @@ class Delivery:
 def place_of(record: Record, topic: str) -> tuple[int, int]:
     """Return the partition and offset of a record that is to be committed; refuse what is no record of the topic."""
     if not isinstance(record, Record):
-        raise TypeError(f"commit was given {record!r}: pass the last processed record, or no argument to commit all")
+        raise TypeError(f"commit was given {record!r}: pass the last processed record, or omit the argument to commit all")
     if record.topic != topic:
         raise ValueError(f"commit was given a record of {record.topic}, but this consumer reads {topic}")
     return record.partition, record.offset

@@ -86,4 +86,4 @@ class Renewals(Beside):
         except ReceiptExpired as error:
             self._work.tell_expired(receipt for receipt in error.receipts if self._held.pop(receipt, None))
         except PubsubError as error:
-            _LOG.info("could not renew records; retrying later: %s", error)
+            _LOG.info("could not extend the visibility timeout of the records in progress; retrying later: %s", error)

@@ -76,8 +76,9 @@ class Block:
             # An event loop that is ending does not wait for the cleanup of an abandoned generator.
             if warn:
                 _LOG.warning(
-                    "closing a consumer or stream was interrupted: finished records may be uncommitted, and a group member stays until "
-                    "its session times out. If it was opened in an async generator, wrap the generator in contextlib.aclosing()"
+                    "closing a consumer or stream was interrupted: processed records might not be committed, and the consumer stays "
+                    "in its group until its session times out. If you opened the consumer or stream in an async generator, "
+                    "wrap the generator in contextlib.aclosing()"
                 )
             raise
         finally:

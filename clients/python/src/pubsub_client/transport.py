@@ -175,7 +175,7 @@ def problem_of(answer: Answer) -> dict[str, Any]:
 def _foreign_detail(answer: Answer) -> str:
     if 300 <= answer.status < 400:
         place = answer.headers.get("location", "elsewhere")
-        return f"a redirect to {place} is not followed: use the address of a broker"
+        return f"got a redirect to {place}, but this client does not follow redirects: use the address of a broker"
     text = answer.body.decode("utf-8", "replace")[:_FOREIGN_TEXT_MAX].strip()
     return text or f"status {answer.status} with an empty body"
 
@@ -342,7 +342,7 @@ class Transport:
         if not is_given and identity.id is None:
             yield from self._identify_cluster()
             if identity.id is None:
-                return f"{broker} is not used, because no configured address has reported its cluster id"
+                return f"{broker} is not used yet: no configured broker has reported the expected cluster id"
         patience = min(patience or math.inf, self.settings.answer_timeout)
         # `/metadata` lists every topic, so it is read only from brokers that send no header.
         for path in ("/metadata",) if identity.lacks_header else ("/admin/brokers", "/metadata"):

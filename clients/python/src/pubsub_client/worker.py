@@ -105,7 +105,7 @@ class WorkerCore:
         try:
             yield from self._work.ack(Verdict({"back": receipts}), patience=_RELEASE_TIMEOUT / 2)
         except PubsubError as error:
-            _LOG.warning("could not release the records; they are redelivered after their acknowledgement timeout: %s", error)
+            _LOG.warning("could not release the records; they are redelivered after their visibility timeout: %s", error)
         while self.lanes and time.monotonic() < end:
             yield Pause(_CHECK_EVERY)
 
@@ -140,7 +140,7 @@ class WorkerCore:
             yield Pause(_OUTAGE_PAUSE)
             return None
         if self._is_disconnected:
-            _LOG.info("taking records of %s again", work.topic)
+            _LOG.info("a broker is available; taking records of %s again", work.topic)
         self._has_connected, self._is_disconnected = True, False
         return records
 

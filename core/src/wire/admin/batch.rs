@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct CreateTopicsRequest {
-    /// At most 1,000. Each succeeds or fails independently.
+    /// The topics to create, at most 1,000. Each succeeds or fails independently.
     pub topics: Vec<CreateTopicRequest>,
 }
 
@@ -31,7 +31,7 @@ pub struct TopicResult {
     /// On success, the same response as from `POST /admin/topics`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub done: Option<TopicCreated>,
-    /// Why it was not created.
+    /// On failure, why the topic was not created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Problem>,
 }

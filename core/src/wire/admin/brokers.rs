@@ -10,7 +10,7 @@ pub struct BrokerList {
     /// The controller.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>))]
     pub leader_id: Option<BrokerId>,
-    /// Sorted by id.
+    /// The brokers, sorted by id.
     pub brokers: Vec<BrokerDescription>,
 }
 
@@ -40,20 +40,20 @@ pub struct BrokerDescription {
     pub api_base: String,
     /// Its state according to the metadata.
     pub state: BrokerStanding,
-    /// Whether it is being drained. Remains true while the broker is fenced.
+    /// Whether its replicas are being moved to other brokers. Remains true while the broker is fenced (unavailable).
     #[serde(default)]
     pub draining: bool,
-    /// Whether it votes on metadata.
+    /// Whether the broker votes in controller elections and on metadata changes.
     pub voter: bool,
     /// Whether it is the controller.
     pub controller: bool,
-    /// Failure domain.
+    /// The broker's failure domain, such as its availability zone.
     pub zone: Option<String>,
     /// Whether it encrypts records at rest; `null` if it does not report this.
     #[serde(default)]
     pub sealed: Option<bool>,
-    /// Partitions that it leads.
+    /// Number of partitions that the broker leads.
     pub leads: usize,
-    /// Partitions that it holds.
+    /// Number of partitions of which the broker holds a replica.
     pub holds: usize,
 }

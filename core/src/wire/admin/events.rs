@@ -10,17 +10,17 @@ use serde_json::{Map, Value};
 pub struct ClusterEvent {
     /// Its id, which is meaningful only to the responding broker.
     pub id: String,
-    /// When that broker stored the event, in ms since 1970.
+    /// When the responding broker stored the event, in ms since 1970.
     pub at_ms: i64,
     /// Its type, e.g. `isr_changed`. New types may be added.
     pub event: String,
-    /// The topic, if it is about one.
+    /// The topic that the event is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
-    /// The partition, if it is about one.
+    /// The partition that the event is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
-    /// The broker, if it is about one.
+    /// The broker that the event is about, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>))]
     pub broker: Option<BrokerId>,
@@ -37,10 +37,10 @@ pub struct EventList {
     /// The responding broker. It reports only events that it saw itself.
     #[cfg_attr(feature = "openapi", schema(value_type = u32))]
     pub broker_id: BrokerId,
-    /// Oldest first.
+    /// The events, oldest first.
     pub events: Vec<ClusterEvent>,
     /// The id to pass as `after` in the next request.
     pub last_id: String,
-    /// True if events may be missing, because `after` was too old or from another broker or volume. Reload the full state.
+    /// True if events might be missing, because `after` was too old or from another broker or volume. If so, reload all state.
     pub reset: bool,
 }

@@ -33,7 +33,7 @@ pub struct GroupDetail {
     pub members: Vec<MemberDetail>,
     /// Its progress in each partition.
     pub partitions: Vec<GroupPartition>,
-    /// Topics that it uses as work queues.
+    /// Topics that the group uses as work queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub work: Vec<GroupWork>,
 }
@@ -52,7 +52,7 @@ pub struct GroupStatus {
     pub members: Vec<MemberDetail>,
     /// Its committed offsets and lag.
     pub partitions: Vec<GroupPartition>,
-    /// Topics that it uses as work queues.
+    /// Topics that the group uses as work queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub work: Vec<WorkStatus>,
 }
@@ -106,9 +106,9 @@ pub struct GroupPartition {
     pub next_offset: Offset,
     /// The offset below which records can be read; absent if no reachable broker reports it.
     pub high_watermark: Option<Offset>,
-    /// Lag in offsets: `high_watermark − next_offset`, excluding what retention has deleted and a work queue's finished jobs.
+    /// `high_watermark − next_offset`, not counting records that retention has deleted or that workers have acknowledged.
     pub lag: Option<u64>,
-    /// The member that reads it.
+    /// The member that reads the partition.
     pub consumer_id: Option<String>,
     /// Whether the partition has unprocessed records but no consumer.
     pub stuck: bool,
@@ -125,25 +125,25 @@ pub struct ResetGroupRequest {
     /// Reset only these partitions of the topic. Default: all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<Vec<u32>>,
-    /// The target of the reset.
+    /// Where the group resumes reading.
     pub to: ResetTo,
     /// Return the new offsets without applying them.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// The target of a group reset.
+/// Where a group resumes reading after a reset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "use earliest, latest, an offset, timestamp:<ms> or a time as in RFC 3339")]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum ResetTo {
-    /// At this offset.
+    /// Resume at this offset.
     Offset(Offset),
     /// `earliest`, `latest`, an offset, `timestamp:<ms since 1970>`, or a time as in RFC 3339.
     Text(String),
 }
 
-/// Response to `POST /groups/{id}/reset`: durable on every in-sync replica, unless it was a dry run.
+/// Response to `POST /groups/{id}/reset`. Except in a dry run, every in-sync replica has stored the new offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct GroupReset {

@@ -6,7 +6,7 @@ use crate::limits::min_isr_default;
 use crate::record::Compression;
 use serde::{Deserialize, Serialize};
 
-/// Body of `PATCH /admin/topics/{name}`. An omitted setting is unchanged, or has its default in a new topic.
+/// Body of `PATCH /admin/topics/{name}`. An omitted setting keeps its value. In a new topic, it gets its default.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AlterTopicRequest))]
@@ -14,10 +14,10 @@ pub struct TopicSettings {
     /// New number of partitions. It cannot be lower than the current number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
-    /// New replication factor: replicas are added and catch up, or are dropped once enough others are in sync.
+    /// New number of replicas per partition. Added replicas catch up; surplus ones are dropped once enough others are in sync.
     #[serde(default, alias = "rf", skip_serializing_if = "Option::is_none")]
     pub replication_factor: Option<u32>,
-    /// Minimum number of in-sync replicas for a publish. If it has its default value, it follows the replication factor.
+    /// Minimum number of in-sync replicas for a publish. While it has its default value, it changes with the replication factor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_isr: Option<u32>,
     /// Delete records older than this; `null` for no limit.
@@ -39,7 +39,7 @@ pub struct TopicSettings {
     #[serde(default, with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub compression: Option<Option<Compression>>,
-    /// Elect an out-of-sync replica when no in-sync replica is alive: acknowledged records are LOST.
+    /// Allow an out-of-sync replica to become leader when no in-sync replica is alive. Acknowledged records that it lacks are LOST.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean_election: Option<bool>,
     /// Opaque JSON that identifies the program that manages the topic; `null` removes it.
@@ -90,7 +90,7 @@ impl TopicSettings {
     }
 }
 
-/// Body of `POST /admin/topics`; each field may be a query parameter instead.
+/// Body of `POST /admin/topics`. You can also send each field as a query parameter instead.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -126,7 +126,7 @@ pub struct CreateTopicRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub compression: Option<Compression>,
-    /// Elect an out-of-sync replica when no in-sync replica is alive: acknowledged records are LOST.
+    /// Allow an out-of-sync replica to become leader when no in-sync replica is alive. Acknowledged records that it lacks are LOST.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unclean_election: Option<bool>,
     /// Opaque JSON that identifies the program that manages the topic.

@@ -17,13 +17,13 @@ pub struct WorkSettings {
     /// A record is dead-lettered after this many failed attempts, 1 to 1000; default 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_attempts: Option<u32>,
-    /// A record is redelivered if it is not acknowledged or renewed within this time, ms, 1000 to 43200000; default 30000.
+    /// A record is redelivered unless it is acknowledged or renewed within this time: 1000 to 43200000 ms; default 30000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ack_wait_ms: Option<u64>,
-    /// The dead-letter topic; empty for `<topic>.dead`.
+    /// The dead-letter topic. An empty string selects the default, `<topic>.dead`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_topic: Option<String>,
-    /// Whether the records of a key are processed one at a time, in order; default true.
+    /// Whether records with the same key are processed one at a time, in order; default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ordered: Option<bool>,
     /// Only records that match all conditions are delivered; the others count as acknowledged.
@@ -32,7 +32,7 @@ pub struct WorkSettings {
     /// Where a group without committed offsets starts: `earliest`, or `latest` for what is published from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<BeginAt>,
-    /// Whose dead letters the group receives: `own` (default) or `all`.
+    /// When reading a dead-letter topic: receive only records that failed in this group (`own`, default), or those of `all` groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letters: Option<DeadLetterMode>,
 }
@@ -62,37 +62,37 @@ pub struct WorkStatus {
     pub topic: String,
     /// A record is dead-lettered after this many failed attempts.
     pub max_attempts: u32,
-    /// A record is redelivered if it is not acknowledged or renewed within this time, ms.
+    /// A record is redelivered unless it is acknowledged or renewed within this time, in ms.
     pub ack_wait_ms: u64,
     /// The dead-letter topic.
     pub dead_letter_topic: String,
-    /// Why dead letters cannot be written now. Their jobs stay open until they can.
+    /// Why records cannot be written to the dead-letter topic now. They stay unacknowledged until the write succeeds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dead_letter_error: Option<String>,
-    /// Whether the records of a key are processed one at a time, in order.
+    /// Whether records with the same key are processed one at a time, in order.
     pub ordered: bool,
     /// Which records are delivered.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filter: Vec<Condition>,
     /// Where the group started.
     pub from: BeginAt,
-    /// Whose dead letters the group receives.
+    /// When reading a dead-letter topic: whether the group receives only its `own` failed records, or those of `all` groups.
     #[serde(default)]
     pub dead_letters: DeadLetterMode,
-    /// Workers that wait for a record.
+    /// Number of workers that are waiting for a record.
     pub waiting_workers: u64,
-    /// Records in flight.
+    /// Number of records that workers have taken and not yet acknowledged.
     pub out: u64,
-    /// Records that wait for a retry.
+    /// Number of records that are waiting for a retry.
     pub retries: u64,
-    /// Records that are being dead-lettered.
+    /// Number of records that are being dead-lettered.
     pub dying: u64,
-    /// Records that retention or compaction removed before they were acknowledged, since the group's coordinator started.
+    /// Number of unacknowledged records that retention or compaction has removed since the group's coordinator started.
     pub expired: u64,
-    /// Records that the filter has skipped since the group was created or reset.
+    /// Number of records that the filter has skipped since the group was created or reset.
     #[serde(default)]
     pub filtered: u64,
-    /// Dead letters of other groups that were skipped since the group was created or reset.
+    /// Number of dead letters skipped because they failed in other groups, since this group was created or reset.
     #[serde(default)]
     pub skipped_dead_letters: u64,
 }
