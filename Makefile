@@ -119,7 +119,7 @@ chaos: ## Inject faults into clusters of real processes and check the results (D
 bench: setup ## Measure publish and read rates on a temporary cluster, release build
 	@scripts/bench.sh
 
-bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARGS="--rounds 5 --only batches")
+bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARGS="--rounds 5 --only batches", ARGS="--no-peers --before PROGRAM")
 	@scripts/bench-peers.sh $(ARGS)
 
 slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind

@@ -1,117 +1,320 @@
 //! Pubsub, NATS JetStream and Kafka on one machine, under the same load in turns, so that noise falls on all alike.
 //!
-//! All servers run all the time, three of each, on loopback; only one is under load. The load generator writes requests that
-//! were made before ([`super::wire`]), so that it takes little of the processors that it shares with the servers.
+//! Each load gets new clusters of Pubsub and NATS, and new topics on the one Kafka cluster, whose JVMs stay warm. Only one
+//! cluster is under load at a time. The load generator writes requests that were made before ([`super::wire`]), so that it
+//! takes little of the processors that it shares with the servers.
 
-use super::drive::{self, Load};
-use super::java;
-use super::server::{self, Kind, Server};
-use super::table::Table;
-use anyhow::{Context, bail};
-use clap::Parser;
+use super::figures::{Figures, Outcome};
+use super::load::{Load, Work};
+use super::server::{Cluster, Kind, System};
+use super::table::{BEFORE, OURS, Table};
+use super::target::Target;
+use super::{catch_up, drive, java, latency};
+use anyhow::{Context, ensure};
+use clap::{Parser, value_parser};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
 
 /// Compares Pubsub with NATS JetStream and Kafka on this machine. `make bench-peers` installs them and calls this.
 ///
 /// Give --before another build of Pubsub to see what a change brings:
-///   pubsub-bench-peers --pubsub target/release/pubsub --before /tmp/old/pubsub --only single --rounds 5
+///   pubsub-bench-peers --pubsub target/release/pubsub --before /tmp/old/pubsub --only single --rounds 6
 #[derive(Debug, Parser)]
 #[command(name = "pubsub-bench-peers", version, verbatim_doc_comment)]
 pub(crate) struct Args {
     /// The program `pubsub`, built for release.
     #[arg(long)]
     pubsub: PathBuf,
-    /// Another build of it.
+    /// Another build of it. The two builds swap their order in every round.
     #[arg(long)]
     before: Option<PathBuf>,
-    /// The program `nats-server`.
+    /// The program `nats-server`; without it, NATS is left out.
     #[arg(long)]
     nats: Option<PathBuf>,
-    /// Directory of Kafka's jars.
+    /// Directory of Kafka's jars; without it, Kafka and its performance tool are left out.
     #[arg(long)]
     kafka: Option<PathBuf>,
     /// How often each load is put on each server.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
     /// How long one load lasts, seconds.
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..=300))]
     seconds: u64,
+    /// The longest time for which Kafka is warmed up for one load and partition count, seconds.
+    #[arg(long, default_value_t = 120)]
+    warm_up_seconds: u64,
     /// Instead of the usual loads, so many publishers that wait for each record of 100 B.
-    #[arg(long)]
+    #[arg(long, value_parser = value_parser!(u32).range(1..=10_000))]
     publishers: Option<u32>,
-    /// Only loads whose name has this in it.
-    #[arg(long, default_value = "")]
-    only: String,
+    /// Only loads whose name contains this text; may be repeated.
+    #[arg(long)]
+    only: Vec<String>,
+    /// The first of the 500 ports that the servers may use.
+    #[arg(long, default_value_t = 23_000, value_parser = value_parser!(u16).range(1_024..=65_000))]
+    port_base: u16,
 }
 
-/// How long Java's compiler is warmed up.
-const WARM_UP: Duration = Duration::from_secs(4);
-/// How long Pubsub is: until it stores batches compressed.
-const SETTLED: Duration = Duration::from_secs(2);
+/// How long a load runs on a new topic before it is measured.
+const PRIMING: Duration = Duration::from_millis(500);
+/// Kafka is warm once this many runs of this length in a row have not exceeded its best earlier run by this factor.
+const STABLE_RUNS: usize = 4;
+const WARM_UP_RUN: Duration = Duration::from_secs(2);
+const STABLE_FACTOR: f64 = 1.05;
+/// Topics that together hold more payload than this are replaced before the next round, which bounds the disk space.
+const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
+/// How much longer than planned a load may take.
+const OVERRUN_MAX: Duration = Duration::from_secs(300);
 
-async fn start(args: &Args) -> anyhow::Result<Vec<Server>> {
-    let mut servers = vec![Server::start(Kind::Pubsub, "Pubsub", &args.pubsub).await?];
-    if let Some(before) = &args.before {
-        servers.push(Server::start(Kind::Pubsub, "Pubsub before", before).await?);
-    }
-    for server in &servers {
-        drive::run(server, &Load::BATCHES, SETTLED).await?;
-    }
-    if let Some(nats) = &args.nats {
-        servers.push(Server::start(Kind::Nats { sync: true }, "NATS, synced", nats).await?);
-        servers.push(Server::start(Kind::Nats { sync: false }, "NATS", nats).await?);
-    }
-    if let Some(kafka) = &args.kafka {
-        let server = Server::start(Kind::Kafka, "Kafka", kafka).await?;
-        for load in [Load::SINGLE, Load::BATCHES] {
-            drive::run(&server, &load, WARM_UP).await?;
-        }
-        servers.push(server);
-    }
-    Ok(servers)
+struct Benchmark<'a> {
+    args: &'a Args,
+    systems: Vec<System>,
+    /// Started for the first load that needs it.
+    kafka: Option<Rc<Cluster>>,
+    table: Table,
 }
 
-/// Puts each load on each server in turns, and prints the table.
+/// Puts each load on each server in turns, and prints the tables.
 ///
 /// # Errors
-/// When a server can't be started, or refuses a request.
+/// When a server can't be started, refuses a request or returns wrong records. The results so far are still printed.
 pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
-    let loads: Vec<Load> = match args.publishers {
-        Some(publishers) => vec![Load::of(publishers)],
-        None => Load::ALL.into_iter().filter(|load| load.name.contains(args.only.as_str())).collect(),
-    };
-    if loads.is_empty() && !java::LOADS.iter().any(|(name, _)| name.contains(args.only.as_str())) {
-        bail!("no load has {:?} in its name", args.only);
-    }
-    let servers = start(args).await?;
-    let mut table = Table::default();
-    for load in &loads {
-        for round in 1..=args.rounds {
-            for server in servers.iter().filter(|server| load.shape.suits(server.kind)) {
-                let figures = drive::run(server, load, Duration::from_secs(args.seconds))
-                    .await
-                    .with_context(|| format!("{} under {}", server.name, load.name))?;
-                eprintln!("{} {round}/{}: {}: {figures}", load.name, args.rounds, server.name);
-                table.add(load.name, server.name, figures);
-                server::settle().await?;
-            }
+    let loads = loads(args)?;
+    let mut benchmark = Benchmark { args, systems: systems(args), kafka: None, table: Table::default() };
+    let done = async {
+        for load in &loads {
+            benchmark.rounds(load).await.with_context(|| load.name.clone())?;
         }
+        Ok(())
     }
-    for (load, bytes) in java::LOADS.into_iter().filter(|(name, _)| name.contains(args.only.as_str())) {
-        let Some(jars) = &args.kafka else { break };
-        for round in 1..=args.rounds {
-            for server in servers.iter().filter(|server| !matches!(server.kind, Kind::Nats { .. })) {
-                let figures = java::run(server, jars, bytes).await.with_context(|| server.name)?;
-                eprintln!("{load} {round}/{}: {}: {figures}", args.rounds, server.name);
-                table.add(load, server.name, figures);
-                server::settle().await?;
-            }
-        }
-    }
+    .await;
     #[expect(clippy::print_stdout, reason = "the program's product")]
     {
-        println!("{table}");
+        println!("{}. Rounds: {} of {} s.\n\n{}", processor(), args.rounds, args.seconds, benchmark.table);
     }
-    Ok(())
+    done
+}
+
+fn loads(args: &Args) -> anyhow::Result<Vec<Load>> {
+    if let Some(publishers) = args.publishers {
+        return Ok(vec![Load::of(publishers)]);
+    }
+    let mut loads = Load::all();
+    loads.retain(|load| args.kafka.is_some() || !matches!(load.work, Work::Tool));
+    let names: Vec<&str> = loads.iter().map(|load| load.name.as_str()).collect();
+    for text in &args.only {
+        let known = names.iter().any(|name| name.contains(text));
+        ensure!(known, "no load has {text:?} in its name; the loads are:\n{}", names.join("\n"));
+    }
+    loads.retain(|load| args.only.is_empty() || args.only.iter().any(|text| load.name.contains(text)));
+    Ok(loads)
+}
+
+fn systems(args: &Args) -> Vec<System> {
+    let all = [
+        (OURS, Kind::Pubsub, Some(&args.pubsub), 0),
+        (BEFORE, Kind::Pubsub, args.before.as_ref(), 100),
+        ("NATS, synced", Kind::Nats { sync: true }, args.nats.as_ref(), 200),
+        ("NATS", Kind::Nats { sync: false }, args.nats.as_ref(), 300),
+        ("Kafka, synced", Kind::Kafka { sync: true }, args.kafka.as_ref(), 400),
+        ("Kafka", Kind::Kafka { sync: false }, args.kafka.as_ref(), 400),
+    ];
+    let system = |(name, kind, program, ports): (_, _, Option<&PathBuf>, u16)| {
+        Some(System { name, kind, program: program?.clone(), port_base: args.port_base + ports })
+    };
+    all.into_iter().filter_map(system).collect()
+}
+
+/// Describes the processor. Its SHA instructions matter to brokers that sign what they replicate.
+fn processor() -> String {
+    let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let field =
+        |name: &str| Some(info.lines().find(|line| line.starts_with(name))?.split_once(':')?.1.trim());
+    let model = field("model name").unwrap_or(std::env::consts::ARCH);
+    let numbers = field("cpu family").zip(field("model\t"));
+    let numbers =
+        numbers.map(|(family, model)| format!(" (family {family}, model {model})")).unwrap_or_default();
+    let mut flags = field("flags").or(field("Features")).unwrap_or_default().split(' ');
+    let sha = if flags.any(|flag| matches!(flag, "sha_ni" | "sha2")) { "with" } else { "without" };
+    let count = std::thread::available_parallelism().map_or(1, usize::from);
+    format!("Processor: {count} × {model}{numbers}, {sha} SHA instructions")
+}
+
+impl Benchmark<'_> {
+    async fn rounds(&mut self, load: &Load) -> anyhow::Result<()> {
+        let Args { rounds, seconds, .. } = *self.args;
+        self.warm_kafka(load).await?;
+        let mut targets = Vec::new();
+        for round in 1..=rounds {
+            if targets.is_empty() {
+                targets = self.targets(load).await?;
+            }
+            let systems: Vec<&str> = targets.iter().map(|target| target.system.name).collect();
+            for index in order(&systems, round) {
+                let target = &mut targets[index];
+                let (system, partitions) = (target.system.name, target.partitions);
+                let figures = self.measure(target, load, Duration::from_secs(seconds)).await?;
+                eprintln!(
+                    "{}, partitions: {partitions}, round {round}/{rounds}: {system}: {figures}",
+                    load.name
+                );
+                self.table.add(&load.name, partitions, system, figures);
+            }
+            if round == rounds || is_full(&targets, load) {
+                for target in targets.drain(..) {
+                    target.remove().await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn cluster(&mut self, system: &System) -> anyhow::Result<Rc<Cluster>> {
+        let shared = matches!(system.kind, Kind::Kafka { .. });
+        if let (true, Some(cluster)) = (shared, &self.kafka) {
+            return Ok(cluster.clone());
+        }
+        let cluster = Rc::new(Cluster::start(system).with_context(|| system.name)?);
+        if shared {
+            self.kafka = Some(cluster.clone());
+        }
+        Ok(cluster)
+    }
+
+    /// Returns a primed target for each partition count and system. The targets of a system share its cluster.
+    async fn targets(&mut self, load: &Load) -> anyhow::Result<Vec<Target>> {
+        let mut clusters = Vec::new();
+        for system in self.systems.clone() {
+            if load.partitions.iter().any(|partitions| load.protocol(system.kind, *partitions).is_some()) {
+                clusters.push((self.cluster(&system)?, system));
+            }
+        }
+        let mut targets = Vec::new();
+        for &partitions in load.partitions {
+            for (cluster, system) in &clusters {
+                targets.extend(prepare(system, cluster, load, partitions).await?);
+            }
+        }
+        for target in &mut targets {
+            self.measure(target, &load.warm_up(), PRIMING).await?;
+        }
+        Ok(targets)
+    }
+
+    /// Runs the load on Kafka until the JIT compiler no longer makes it faster.
+    async fn warm_kafka(&mut self, load: &Load) -> anyhow::Result<()> {
+        let kafka = self.systems.iter().find(|system| matches!(system.kind, Kind::Kafka { sync: false }));
+        let Some(system) = kafka.cloned() else { return Ok(()) };
+        let (load, limit) = (load.warm_up(), Duration::from_secs(self.args.warm_up_seconds));
+        for &partitions in load.partitions.iter().filter(|it| load.protocol(system.kind, **it).is_some()) {
+            let cluster = self.cluster(&system)?;
+            let (mut speeds, mut spent) = (Vec::new(), Duration::ZERO);
+            let warming = |speeds: &[f64], spent| !is_stable(speeds) && spent < limit;
+            while warming(&speeds, spent) {
+                let mut target = prepare(&system, &cluster, &load, partitions).await?.context("no target")?;
+                while warming(&speeds, spent) && !is_full(std::slice::from_ref(&target), &load) {
+                    let begun = Instant::now();
+                    let outcome = self.measure(&mut target, &load, WARM_UP_RUN.min(limit)).await?.outcome;
+                    // At a fixed rate, only the latency can improve.
+                    speeds.push(if matches!(load.work, Work::Latency(_)) {
+                        1e3 / outcome.p50
+                    } else {
+                        outcome.rate
+                    });
+                    spent += begun.elapsed();
+                }
+                target.remove().await?;
+            }
+            let state = if is_stable(&speeds) { "stable" } else { "NOT STABLE" };
+            eprintln!(
+                "{}, partitions: {partitions}: Kafka is {state} after {spent:.0?}: {speeds:.0?}",
+                load.name
+            );
+        }
+        Ok(())
+    }
+
+    async fn measure(&self, target: &mut Target, load: &Load, time: Duration) -> anyhow::Result<Figures> {
+        let before = target.cluster.usage()?;
+        let outcome = tokio::time::timeout(time + OVERRUN_MAX, self.run(target, load, time)).await;
+        let outcome =
+            outcome.context("timed out").and_then(|done| done).with_context(|| target.system.name)?;
+        let after = target.cluster.usage()?;
+        let settled = target.cluster.settle().await?;
+        if !matches!(load.work, Work::CatchUp(_)) {
+            target.records += outcome.records;
+        }
+        Ok(Figures::new(outcome, load.bytes, [&before, &after, &settled]))
+    }
+
+    async fn run(&self, target: &Target, load: &Load, time: Duration) -> anyhow::Result<Outcome> {
+        match load.work {
+            Work::Publish(shape) => drive::run(target, shape, load.bytes, time).await,
+            Work::Latency(rate) => latency::run(target, rate, load.bytes, time).await,
+            Work::CatchUp(backlog) => catch_up::run(target, backlog, load.bytes, time).await,
+            Work::Tool => {
+                java::run(target, self.args.kafka.as_ref().context("no --kafka")?, load.bytes).await
+            }
+        }
+    }
+}
+
+/// Creates the topic for a load, with its backlog; `None` if the system does not get this load.
+async fn prepare(
+    system: &System,
+    cluster: &Rc<Cluster>,
+    load: &Load,
+    partitions: u32,
+) -> anyhow::Result<Option<Target>> {
+    let Some(protocol) = load.protocol(system.kind, partitions) else { return Ok(None) };
+    let mut target = Target::create(system, cluster.clone(), protocol, partitions, load.via).await?;
+    if let Work::CatchUp(backlog) = load.work {
+        let filled = tokio::time::timeout(OVERRUN_MAX, catch_up::fill(&target, backlog, load.bytes)).await;
+        let filled = filled.context("timed out").and_then(|done| done);
+        filled.with_context(|| format!("publish the backlog to {}", system.name))?;
+        target.records = backlog.records * u64::from(partitions);
+    }
+    Ok(Some(target))
+}
+
+fn is_full(targets: &[Target], load: &Load) -> bool {
+    targets.iter().map(|target| target.records).sum::<u64>() * load.bytes as u64 > PAYLOAD_BYTES_MAX
+}
+
+/// Returns the order of a round's targets, given their systems. The two builds swap places in even rounds.
+fn order(systems: &[&str], round: u32) -> Vec<usize> {
+    let mut order: Vec<usize> = (0..systems.len()).collect();
+    for (index, pair) in systems.windows(2).enumerate() {
+        if round.is_multiple_of(2) && pair == [OURS, BEFORE] {
+            order.swap(index, index + 1);
+        }
+    }
+    order
+}
+
+/// Compares the best runs, because noise on a shared machine only ever slows a run down.
+fn is_stable(speeds: &[f64]) -> bool {
+    let (earlier, recent) = speeds.split_at(speeds.len().saturating_sub(STABLE_RUNS));
+    let best = |speeds: &[f64]| speeds.iter().copied().fold(0.0, f64::max);
+    !earlier.is_empty() && best(recent) <= STABLE_FACTOR * best(earlier)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_builds_swap_places_in_every_round() {
+        let systems = [OURS, BEFORE, "Kafka", OURS, BEFORE];
+        assert_eq!(order(&systems, 1), [0, 1, 2, 3, 4]);
+        assert_eq!(order(&systems, 2), [1, 0, 2, 4, 3]);
+        assert_eq!(order(&[OURS, "Kafka"], 2), [0, 1]);
+    }
+
+    #[test]
+    fn a_rate_is_stable_once_it_has_stopped_rising() {
+        assert!(!is_stable(&[100.0; 4]));
+        assert!(!is_stable(&[100.0, 102.0, 104.0, 106.0, 108.0]));
+        assert!(is_stable(&[10.0, 100.0, 80.0, 104.0, 99.0, 90.0]));
+    }
 }

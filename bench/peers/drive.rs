@@ -1,145 +1,153 @@
 //! One load on one server: connections that send again as soon as they are answered.
 
+use super::figures::{Outcome, Seen};
 use super::http::{Http1, Http2};
-use super::kafka::Kafka;
+use super::kafka::{self, Kafka, Records};
+use super::load::{Protocol, Shape};
 use super::nats::Nats;
-use super::server::{Kind, Server, Usage};
-use super::table::Figures;
-use super::wire::{Wire, value};
+use super::target::{Route, Target};
+use super::values::{self, Numbered};
+use super::wire::Wire;
+use super::{client, socket};
 use anyhow::{Context, bail, ensure};
-use pubsub_core::ids::LeaderEpoch;
-use pubsub_core::record::{BatchBuilder, Compression, ValueKind};
+use pubsub_core::record::{Compression, ValueKind};
+use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// What publishers do.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Load {
-    /// Its name in the table.
-    pub(crate) name: &'static str,
-    /// How records are sent.
-    pub(crate) shape: Shape,
-    /// Bytes of a value.
+const BYTES: &str = "application/octet-stream";
+
+/// One connection of a load.
+struct Publisher<'a> {
+    target: &'a Target,
+    shape: Shape,
+    /// Size of a value.
     bytes: usize,
+    number: u32,
+    route: &'a Route,
+    /// Records in flight.
+    in_flight: u32,
 }
 
-/// How records are sent.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Shape {
-    /// So many publishers, each waiting for its record.
-    Single(u32),
-    /// The same, to a broker that does not lead.
-    Elsewhere(u32),
-    /// One record a request, 64 of them in flight on each of four connections.
-    Streams,
-    /// Twenty batches of so many records in flight, compressed with LZ4 where the protocol has that.
-    Batches(u32),
-}
-
-impl Shape {
-    /// Returns whether clients of that kind of server work so.
-    pub(crate) fn suits(self, kind: Kind) -> bool {
-        match self {
-            Self::Single(_) | Self::Batches(_) => true,
-            Self::Streams => !matches!(kind, Kind::Kafka),
-            Self::Elsewhere(_) => matches!(kind, Kind::Pubsub),
+/// Returns, for each connection of a load, how many records it has in flight.
+fn connections(shape: Shape, protocol: Protocol, leaders: u32) -> Vec<u32> {
+    match (shape, protocol) {
+        // The publishers of one program share a Kafka producer, which has one connection to each leader.
+        (Shape::Single(records) | Shape::Spread(records), Protocol::Kafka) => {
+            (0..leaders).map(|index| (records + index) / leaders).filter(|share| *share > 0).collect()
         }
+        (Shape::Single(publishers), _) => vec![1; publishers as usize],
+        (Shape::Streams, _) => vec![64; 4],
+        (Shape::Batches(records) | Shape::Incompressible(records), Protocol::Http) => vec![records; 20],
+        (Shape::Batches(records) | Shape::Incompressible(records), _) => vec![5 * records; 4],
+        (Shape::Spread(records), _) => vec![records],
     }
 }
 
-impl Load {
-    pub(crate) const SINGLE: Self =
-        Self { name: "64 single publishers, 100 B", shape: Shape::Single(64), bytes: 100 };
-    pub(crate) const BATCHES: Self =
-        Self { name: "batches of 1,000, 100 B", shape: Shape::Batches(1_000), bytes: 100 };
-    /// Every load, in the order of the table.
-    pub(crate) const ALL: [Self; 7] = [
-        Self { name: "1 single publisher, 100 B", shape: Shape::Single(1), bytes: 100 },
-        Self::SINGLE,
-        Self { name: "64 single publishers, 1 KiB", shape: Shape::Single(64), bytes: 1_024 },
-        Self { name: "64 single publishers, not to the leader", shape: Shape::Elsewhere(64), bytes: 100 },
-        Self { name: "256 single records in flight, 100 B", shape: Shape::Streams, bytes: 100 },
-        Self::BATCHES,
-        Self { name: "batches of 200, 1 KiB", shape: Shape::Batches(200), bytes: 1_024 },
-    ];
-
-    /// Returns a load of so many publishers that wait for each record.
-    pub(crate) fn of(publishers: u32) -> Self {
-        Self { name: "single publishers, 100 B", shape: Shape::Single(publishers), bytes: 100 }
+impl Publisher<'_> {
+    fn values(&self, count: u32) -> Vec<Vec<u8>> {
+        let value = match self.shape {
+            Shape::Single(_) | Shape::Streams | Shape::Batches(_) => values::events,
+            Shape::Incompressible(_) | Shape::Spread(_) => values::random,
+        };
+        (0..count).map(|record| value(self.bytes, self.number * 10_000 + record)).collect()
     }
 
-    /// Returns the connections that put this load on a server of that kind, and the records that each has in flight.
-    fn connections(&self, kind: Kind) -> (u32, u32) {
-        match (self.shape, kind) {
-            // Publishers of one program share Kafka's producer.
-            (Shape::Single(publishers), Kind::Kafka) => (1, publishers),
-            (Shape::Single(publishers) | Shape::Elsewhere(publishers), _) => (publishers, 1),
-            (Shape::Streams, _) => (4, 64),
-            (Shape::Batches(records), Kind::Pubsub) => (20, records),
-            (Shape::Batches(records), _) => (4, 5 * records),
+    /// Returns the partitions of its broker. Connections start at different ones, as independent publishers would.
+    fn partitions(&self) -> Vec<u32> {
+        let mut partitions = self.route.partitions.clone();
+        partitions.rotate_left(self.number as usize * 7 % self.route.partitions.len());
+        partitions
+    }
+
+    fn wire(&self) -> anyhow::Result<Box<dyn Wire>> {
+        match self.target.protocol {
+            Protocol::Http => self.http(),
+            Protocol::Kafka => {
+                Ok(Box::new(Kafka::new(&self.target.topic, self.partitions(), self.records())))
+            }
+            Protocol::Nats => Ok(Box::new(Nats::new(self.values(1).remove(0)))),
         }
     }
 
-    fn wire(&self, kind: Kind, number: u32) -> anyhow::Result<Box<dyn Wire>> {
-        const PUBLISH: &str = "/topics/orders/publish";
-        const BYTES: &str = "application/octet-stream";
-        let value = |record: u32| value(self.bytes, number * 10_000 + record);
-        Ok(match (kind, self.shape) {
-            (Kind::Nats { .. }, _) => Box::new(Nats::new(value(0))),
-            (Kind::Kafka, Shape::Batches(records)) => {
-                Box::new(Kafka::new(&(0..records).map(value).collect::<Vec<_>>(), true))
+    fn records(&self) -> Records {
+        match self.shape {
+            Shape::Batches(records) => Records::Batch(kafka::batch(&self.values(records), true), records),
+            Shape::Incompressible(records) => {
+                Records::Batch(kafka::batch(&self.values(records), false), records)
             }
-            (Kind::Kafka, _) => Box::new(Kafka::new(&(0..64).map(value).collect::<Vec<_>>(), false)),
-            (Kind::Pubsub, Shape::Streams) => Box::new(Http2::new(PUBLISH, BYTES, &value(0))),
-            (Kind::Pubsub, Shape::Batches(records)) => {
-                let mut batch = BatchBuilder::new();
-                for record in 0..records {
-                    batch.push(None, b"", ValueKind::Bytes, &value(record));
-                }
-                let batch = batch.build(0, LeaderEpoch(0), 0)?;
-                let batch = batch.compressed(Compression::Lz4).context("text is smaller when compressed")?;
-                let (path, media) = (format!("{PUBLISH}?partition=0"), "application/vnd.pubsub.batch");
-                Box::new(Http1::new(&path, media, batch.bytes(), records))
+            Shape::Single(_) | Shape::Streams | Shape::Spread(_) => {
+                let values = self.values(self.in_flight);
+                let most = values.len().div_ceil(self.route.partitions.len());
+                Records::Waiting((1..=most).map(|count| kafka::batch(&values[..count], false)).collect())
             }
-            (Kind::Pubsub, _) => Box::new(Http1::new(PUBLISH, BYTES, &value(0), 1)),
+        }
+    }
+
+    fn http(&self) -> anyhow::Result<Box<dyn Wire>> {
+        let publish = format!("/topics/{}/publish", self.target.topic);
+        let paths: Vec<String> =
+            self.partitions().iter().map(|it| format!("{publish}?partition={it}")).collect();
+        let batch = |records| client::batch(&self.values(records), ValueKind::Bytes);
+        Ok(match self.shape {
+            Shape::Single(_) => Box::new(Http1::new(&paths, BYTES, self.values(1), 1)),
+            Shape::Streams => Box::new(Http2::new(&publish, BYTES, &self.values(1)[0])),
+            Shape::Batches(records) => {
+                let batch =
+                    batch(records)?.compressed(Compression::Lz4).context("the batch does not compress")?;
+                Box::new(Http1::new(&paths, BATCH_MEDIA_TYPE, vec![batch.bytes().to_vec()], records))
+            }
+            Shape::Incompressible(records) => Box::new(Http1::new(
+                &paths,
+                BATCH_MEDIA_TYPE,
+                vec![batch(records)?.bytes().to_vec()],
+                records,
+            )),
+            Shape::Spread(records) => {
+                let values = Numbered::new(self.bytes);
+                let bodies = (0..32).map(|body| keyed(&values, body * records, records));
+                Box::new(Http1::new(&[publish], "application/json", bodies.collect(), records))
+            }
         })
     }
 }
 
-/// What one connection saw.
-#[derive(Default)]
-struct Seen {
-    records: u64,
-    micros: Vec<u32>,
+/// Returns a JSON body whose records have different keys, by which the broker spreads them over the partitions.
+fn keyed(values: &Numbered, first: u32, records: u32) -> Vec<u8> {
+    let record = |key: u32| {
+        [format!("{{\"key\":\"{key:08}\",\"value\":").as_bytes(), &values.value(key.into()), b"}"].concat()
+    };
+    let records: Vec<Vec<u8>> = (first..first + records).map(record).collect();
+    [&b"{\"records\":["[..], &records.join(&b','), b"]}"].concat()
 }
 
-/// Puts a load on a server for that time.
+/// Publishes values of this size to a target for this time.
 ///
 /// # Errors
 /// When a request is refused.
-pub(crate) async fn run(server: &Server, load: &Load, time: Duration) -> anyhow::Result<Figures> {
-    let (connections, in_flight) = load.connections(server.kind);
-    let address = match load.shape {
-        Shape::Elsewhere(_) => &server.follower,
-        _ => &server.leader,
-    };
+pub(crate) async fn run(
+    target: &Target,
+    shape: Shape,
+    bytes: usize,
+    time: Duration,
+) -> anyhow::Result<Outcome> {
+    let connections = connections(shape, target.protocol, u32::try_from(target.routes.len())?);
     let mut wires = Vec::new();
-    for number in 0..connections {
-        let stream = TcpStream::connect(address).await.with_context(|| format!("connect to {address}"))?;
-        stream.set_nodelay(true)?;
-        wires.push((stream, load.wire(server.kind, number)?));
+    for ((number, in_flight), route) in (0..).zip(connections).zip(target.routes.iter().cycle()) {
+        let wire = Publisher { target, shape, bytes, number, route, in_flight }.wire()?;
+        wires.push((socket::connect(&route.address).await?, wire, in_flight));
     }
     // Kafka's clients wait a little for company before they send; by default 5 ms.
-    let linger =
-        (matches!(server.kind, Kind::Kafka) && in_flight <= 64).then_some(Duration::from_micros(500));
-    let (usage, begun) = (server.usage()?, Instant::now());
-    let until = begun + time;
-    let work = wires.into_iter().map(|(stream, wire)| drive(stream, wire, in_flight, linger, until));
+    let lingers = matches!((shape, target.protocol), (Shape::Single(_), Protocol::Kafka));
+    let linger = lingers.then_some(Duration::from_micros(500));
+    let begun = Instant::now();
+    let work = wires
+        .into_iter()
+        .map(|(stream, wire, in_flight)| drive(stream, wire, in_flight, linger, begun + time));
     let seen = futures::future::try_join_all(work).await?;
-    let took = begun.elapsed();
-    Ok(figures(seen, took, &usage, &server.usage()?))
+    Ok(Outcome::of(seen, begun.elapsed()))
 }
 
 async fn drive(
@@ -180,30 +188,10 @@ async fn drive(
             taken += answer.bytes;
             let Some(number) = answer.number else { continue };
             let (since, records) = waiting.remove(&number).context("an answer to nothing")?;
-            seen.micros.push(u32::try_from(since.elapsed().as_micros())?);
-            seen.records += u64::from(records);
+            seen.add(records.into(), since);
             idle += records;
         }
         input.drain(..taken);
         ensure!(input.len() < 16 << 20, "an answer without an end");
-    }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "figures for people")]
-fn figures(seen: Vec<Seen>, took: Duration, before: &Usage, after: &Usage) -> Figures {
-    let records = seen.iter().map(|one| one.records).sum::<u64>().max(1) as f64;
-    let mut micros: Vec<u32> = seen.into_iter().flat_map(|one| one.micros).collect();
-    micros.sort_unstable();
-    let at =
-        |part: usize| f64::from(micros.get(micros.len() * part / 1_000).copied().unwrap_or_default()) / 1e3;
-    let spent = |after: u64, before: u64| after.saturating_sub(before) as f64 / records;
-    Figures {
-        rate: records / took.as_secs_f64(),
-        p50: at(500),
-        p99: at(990),
-        leader_us: spent(after.leader_us, before.leader_us),
-        all_us: spent(after.all_us, before.all_us),
-        written: spent(after.leader_written, before.leader_written),
-        memory: after.largest_mib as f64,
     }
 }

@@ -3,20 +3,24 @@
 use super::wire::{Answer, Wire};
 use anyhow::{Context, ensure};
 
-/// HTTP/1.1.
+/// HTTP/1.1, sending its requests in rotation.
 pub(crate) struct Http1 {
-    request: Vec<u8>,
+    heads: Vec<String>,
+    bodies: Vec<Vec<u8>>,
     records: u32,
     number: u32,
 }
 
 impl Http1 {
-    pub(crate) fn new(path: &str, media: &str, body: &[u8], records: u32) -> Self {
-        let head = format!(
-            "POST {path} HTTP/1.1\r\nhost: bench\r\ncontent-type: {media}\r\ncontent-length: {}\r\n\r\n",
-            body.len()
-        );
-        Self { request: [head.as_bytes(), body].concat(), records, number: 0 }
+    /// The bodies have one length, and each holds that many records.
+    pub(crate) fn new(paths: &[String], media: &str, bodies: Vec<Vec<u8>>, records: u32) -> Self {
+        let length = bodies[0].len();
+        let head = |path| {
+            format!(
+                "POST {path} HTTP/1.1\r\nhost: bench\r\ncontent-type: {media}\r\ncontent-length: {length}\r\n\r\n"
+            )
+        };
+        Self { heads: paths.iter().map(head).collect(), bodies, records, number: 0 }
     }
 }
 
@@ -26,7 +30,8 @@ impl Wire for Http1 {
             return 0;
         }
         self.number = number;
-        out.extend_from_slice(&self.request);
+        out.extend_from_slice(self.heads[number as usize % self.heads.len()].as_bytes());
+        out.extend_from_slice(&self.bodies[number as usize % self.bodies.len()]);
         self.records
     }
 

@@ -1,13 +1,23 @@
 //! The program behind `make bench-peers`, see [`compare()`].
 
+mod admin;
+mod catch_up;
+mod client;
 mod compare;
 mod drive;
+mod fetch;
+mod figures;
 mod http;
 mod java;
 mod kafka;
+mod latency;
+mod load;
 mod nats;
 mod server;
+mod socket;
 mod table;
+mod target;
+mod values;
 mod wire;
 
 use anyhow::bail;

@@ -1,14 +1,11 @@
 //! Servers on loopback, three of each kind: started with data of their own, measured through /proc, and ended when dropped.
 
-use super::{kafka, nats};
 use anyhow::{Context, bail, ensure};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command as Program, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
 /// What is measured.
@@ -21,49 +18,51 @@ pub(crate) enum Kind {
         /// Whether each message is synced before it is acknowledged.
         sync: bool,
     },
-    /// With its defaults: acknowledged by all in-sync replicas, from memory.
-    Kafka,
+    /// Acknowledged by all in-sync replicas, by default from memory.
+    Kafka {
+        /// Whether each append is synced. This is a topic setting, so one cluster serves both cases.
+        sync: bool,
+    },
 }
 
-/// Three running servers and a topic, `orders`, with a replica on each.
-pub(crate) struct Server {
-    pub(crate) kind: Kind,
+/// A program in one configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct System {
     pub(crate) name: &'static str,
-    /// Address of the topic's leader.
-    pub(crate) leader: String,
-    /// Address of another one.
-    pub(crate) follower: String,
-    /// Where clients of Kafka begin.
-    pub(crate) bootstrap: String,
-    /// Process of the leader.
-    leads: u32,
-    pids: Vec<u32>,
+    pub(crate) kind: Kind,
+    /// The executable, or the directory of Kafka's jars.
+    pub(crate) program: PathBuf,
+    /// The first of the hundred ports that it may use.
+    pub(crate) port_base: u16,
+}
+
+/// Three running servers.
+pub(crate) struct Cluster {
+    system: System,
     // Before the directory that they write to.
-    _children: Vec<Child>,
-    _data: TempDir,
+    children: Vec<Child>,
+    data: TempDir,
 }
 
-/// What the servers used since they were started.
-#[derive(Clone, Copy, Debug, Default)]
+/// What one server has used since it started.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Usage {
-    pub(crate) leader_us: u64,
-    pub(crate) all_us: u64,
-    pub(crate) leader_written: u64,
-    pub(crate) largest_mib: u64,
+    pub(crate) processor_us: u64,
+    pub(crate) written_bytes: u64,
+    pub(crate) memory_mib: u64,
 }
 
-/// How long servers may take to start, the topic to be there, and one question to be answered.
+/// Timeouts for a cluster or topic to become ready, for one attempt to check that, and for servers to exit.
 const START: Duration = Duration::from_secs(90);
-const ANSWER: Duration = Duration::from_secs(2);
+const ATTEMPT: Duration = Duration::from_secs(15);
+const EXIT: Duration = Duration::from_secs(10);
 const BETWEEN: Duration = Duration::from_millis(50);
+/// A cluster is idle once it has written nothing for this long, or after this many such periods.
+const QUIET: Duration = Duration::from_millis(150);
+const QUIET_PERIODS_MAX: u32 = 40;
 
 /// How far above its other port a broker of ours speaks Kafka's protocol.
 const KAFKA_PORTS: u16 = 60;
-
-/// Returns three ports that nobody uses now, and a hundred behind them for whoever needs more.
-fn ports(block: u16) -> [u16; 3] {
-    [0, 1, 2].map(|number| 23_000 + 100 * block + number)
-}
 
 fn spawn(command: &mut Command, log: &Path) -> anyhow::Result<Child> {
     let log = fs::File::create(log)?;
@@ -71,94 +70,142 @@ fn spawn(command: &mut Command, log: &Path) -> anyhow::Result<Child> {
     command.spawn().with_context(|| format!("start {:?}", command.as_std().get_program()))
 }
 
-/// Sends a question over a connection of its own and returns the first answer that `take` understands.
-async fn ask<T>(address: &str, question: &[u8], take: impl Fn(&[u8]) -> Option<T>) -> anyhow::Result<T> {
-    let exchange = async {
-        let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(question).await?;
-        let mut answer = Vec::new();
-        loop {
-            if let Some(taken) = take(&answer) {
-                return Ok(taken);
-            }
-            ensure!(
-                stream.read_buf(&mut answer).await? > 0,
-                "{address} said {}",
-                String::from_utf8_lossy(&answer)
-            );
-        }
-    };
-    tokio::time::timeout(ANSWER, exchange).await.with_context(|| format!("{address} does not answer"))?
-}
-
-/// Asks again until there is an answer.
-async fn until<T>(mut question: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+/// Repeats an attempt until it succeeds.
+///
+/// # Errors
+/// The last attempt's, after [`START`].
+pub(crate) async fn until<T>(mut attempt: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let deadline = Instant::now() + START;
     loop {
-        match question().await {
+        match tokio::time::timeout(ATTEMPT, attempt()).await.context("no response").and_then(|done| done) {
             Err(_) if Instant::now() < deadline => tokio::time::sleep(BETWEEN).await,
             other => return other,
         }
     }
 }
 
-impl Server {
-    /// Starts three servers and makes the topic.
+impl System {
+    /// Returns the client ports of the servers with the ids 1 to 3.
+    fn ports(&self) -> [u16; 3] {
+        [1, 2, 3].map(|id| self.port_base + id)
+    }
+}
+
+impl Cluster {
+    /// Starts three servers, without waiting until they are ready.
     ///
     /// # Errors
-    /// When they don't start in time; their logs are printed.
-    pub(crate) async fn start(kind: Kind, name: &'static str, program: &Path) -> anyhow::Result<Self> {
-        eprintln!("starting {name}");
+    /// When a program cannot be run, or a port is in use.
+    pub(crate) fn start(system: &System) -> anyhow::Result<Self> {
+        eprintln!("starting {}", system.name);
+        let (program, ports) = (&system.program, system.ports());
+        for port in ports {
+            // Otherwise the load would go to whatever listens there.
+            std::net::TcpListener::bind(("127.0.0.1", port))
+                .with_context(|| format!("port {port} is not free; choose others with --port-base"))?;
+        }
         let data = tempfile::Builder::new().prefix("pubsub-bench-").tempdir()?;
-        let started = match kind {
-            Kind::Pubsub => pubsub(program, data.path(), ports(if name == "Pubsub" { 0 } else { 1 })).await,
-            Kind::Nats { sync } => nats(program, data.path(), ports(if sync { 2 } else { 3 }), sync).await,
-            Kind::Kafka => kafka(program, data.path(), ports(4)).await,
+        let children = match system.kind {
+            Kind::Pubsub => vec![pubsub(program, data.path(), system.port_base)?],
+            Kind::Nats { sync } => nats(program, data.path(), ports, sync)?,
+            Kind::Kafka { .. } => kafka(program, data.path(), ports)?,
         };
-        let Started { children, pids, leader, ports } = started.with_context(|| {
-            let logs = ["0.log", "1.log", "2.log"].map(|log| fs::read_to_string(data.path().join(log)));
-            logs.into_iter().filter_map(Result::ok).collect::<String>()
-        })?;
-        let address = |index: usize| format!("127.0.0.1:{}", ports[index]);
-        let (leads, follower) = (pids[leader], address((leader + 1) % 3));
-        let leader = address(leader);
-        let above = if matches!(kind, Kind::Pubsub) { KAFKA_PORTS } else { 0 };
-        let bootstrap = ports.map(|port| format!("127.0.0.1:{}", port + above)).join(",");
-        Ok(Self { kind, name, leader, follower, bootstrap, leads, pids, _children: children, _data: data })
+        Ok(Self { system: system.clone(), children, data })
     }
 
-    /// Reads what the servers used until now.
+    /// Returns the address of the server with this index, for the system's own protocol.
+    pub(crate) fn address(&self, index: usize) -> String {
+        format!("127.0.0.1:{}", self.system.ports()[index])
+    }
+
+    /// Returns its address for the Kafka protocol.
+    pub(crate) fn kafka_address(&self, index: usize) -> String {
+        let above = if matches!(self.system.kind, Kind::Pubsub) { KAFKA_PORTS } else { 0 };
+        format!("127.0.0.1:{}", self.system.ports()[index] + above)
+    }
+
+    /// Returns the last lines that the servers logged.
+    pub(crate) fn logs(&self) -> String {
+        let logs = ["0.log", "1.log", "2.log"].map(|log| fs::read_to_string(self.data.path().join(log)));
+        let tail = |log: String| {
+            let lines: Vec<&str> = log.lines().collect();
+            lines[lines.len().saturating_sub(20)..].join("\n") + "\n"
+        };
+        logs.into_iter().flatten().map(tail).collect()
+    }
+
+    /// Returns whether a Kafka broker still has a directory of this topic.
+    pub(crate) fn has_files_of(&self, topic: &str) -> bool {
+        let prefix = format!("{topic}-");
+        let brokers = ["0", "1", "2"].map(|broker| fs::read_dir(self.data.path().join(broker)));
+        let mut entries = brokers.into_iter().flatten().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+    }
+
+    /// Reads what each server has used until now.
     ///
     /// # Errors
-    /// When one of them has ended.
-    pub(crate) fn usage(&self) -> anyhow::Result<Usage> {
-        let mut usage = Usage::default();
-        for pid in &self.pids {
+    /// When one of them has exited.
+    pub(crate) fn usage(&self) -> anyhow::Result<Vec<Usage>> {
+        let mut pids: Vec<u32> = self.children.iter().filter_map(Child::id).collect();
+        if let (Kind::Pubsub, &[parent]) = (self.system.kind, &pids[..]) {
+            pids = self
+                .system
+                .ports()
+                .map(|port| listener(parent, port))
+                .into_iter()
+                .collect::<Result<_, _>>()?;
+        }
+        let usage = |pid: u32| {
             let read = |file: &str| {
                 fs::read_to_string(format!("/proc/{pid}/{file}"))
-                    .with_context(|| format!("a server of {} ended", self.name))
+                    .with_context(|| format!("a server of {} exited", self.system.name))
             };
-            let us = processor_us(&read("stat")?)?;
-            usage.all_us += us;
-            usage.largest_mib = usage.largest_mib.max(field(&read("status")?, "VmRSS:")? / 1_024);
-            if *pid == self.leads {
-                usage.leader_us = us;
-                usage.leader_written = field(&read("io")?, "write_bytes:")?;
+            Ok(Usage {
+                processor_us: processor_us(&read("stat")?)?,
+                written_bytes: field(&read("io")?, "write_bytes:")?,
+                memory_mib: field(&read("status")?, "VmRSS:")? / 1_024,
+            })
+        };
+        pids.into_iter().map(usage).collect()
+    }
+
+    /// Waits until the servers have stopped writing and the disk has caught up, so that deferred work is counted for this
+    /// cluster and does not slow down the next one. Returns the usage at that time.
+    ///
+    /// # Errors
+    /// When a server has exited, or `sync` cannot be run.
+    pub(crate) async fn settle(&self) -> anyhow::Result<Vec<Usage>> {
+        let written = |usage: &[Usage]| usage.iter().map(|one| one.written_bytes).sum::<u64>();
+        let mut usage = self.usage()?;
+        for _ in 0..QUIET_PERIODS_MAX {
+            tokio::time::sleep(QUIET).await;
+            let earlier = std::mem::replace(&mut usage, self.usage()?);
+            if written(&earlier) == written(&usage) {
+                break;
             }
         }
+        ensure!(Command::new("sync").status().await?.success(), "sync failed");
         Ok(usage)
     }
 }
 
-impl Drop for Server {
+impl Drop for Cluster {
     /// Ends what the servers started too, and waits for their ports to be free.
     fn drop(&mut self) {
-        let pids = self.pids.iter().map(u32::to_string);
+        let started = self.children.iter().filter_map(Child::id);
+        let pids: Vec<u32> = started.flat_map(|pid| [vec![pid], children(pid)].concat()).collect();
         // Who has ended already can't be killed.
-        let _ = Program::new("kill").arg("-9").args(pids).stderr(Stdio::null()).status();
-        let deadline = Instant::now() + ANSWER;
-        let runs = |pid: &u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
-        while self.pids.iter().any(runs) && Instant::now() < deadline {
+        let _ = Program::new("kill")
+            .arg("-9")
+            .args(pids.iter().map(u32::to_string))
+            .stderr(Stdio::null())
+            .status();
+        let deadline = Instant::now() + EXIT;
+        // A process holds its sockets until its last thread has exited.
+        let exited = |status: &str| status.contains("State:\tZ") && status.contains("Threads:\t1\n");
+        let runs = |pid: &u32| fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|it| !exited(&it));
+        while pids.iter().any(runs) && Instant::now() < deadline {
             std::thread::sleep(BETWEEN);
         }
     }
@@ -176,16 +223,7 @@ fn processor_us(stat: &str) -> anyhow::Result<u64> {
     Ok(ticks * 10_000)
 }
 
-struct Started {
-    children: Vec<Child>,
-    pids: Vec<u32>,
-    /// Index of the leader's port and process.
-    leader: usize,
-    ports: [u16; 3],
-}
-
-async fn pubsub(program: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Started> {
-    let (first, base) = (ports[0], ports[0] - 1);
+fn pubsub(program: &Path, data: &Path, base: u16) -> anyhow::Result<Child> {
     let numbers = [
         ("--port-base", base),
         ("--election-port-base", base + 20),
@@ -193,48 +231,32 @@ async fn pubsub(program: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<
         ("--kafka-port-base", base + KAFKA_PORTS),
     ];
     let mut command = Command::new(program);
-    command.args(["local", "--brokers", "3", "--topic", "", "--data"]).arg(data.join("data"));
+    command.args(["local", "--brokers", "3", "--topic", "", "--no-restart", "--data"]).arg(data.join("data"));
     command.args(numbers.iter().flat_map(|(name, port)| [(*name).to_owned(), port.to_string()]));
-    let child = spawn(&mut command, &data.join("0.log"))?;
-    let above = child.id().context("it ended at once")?;
-    let broker = format!("http://127.0.0.1:{first}");
-    let create = ["topic", "create", "orders", "--rf", "3", "--brokers", &broker];
-    until(async || {
-        let made = Command::new(program).args(create).output().await?;
-        ensure!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        Ok(())
-    })
-    .await?;
-    let question = b"GET /admin/topics/orders HTTP/1.0\r\n\r\n";
-    let leader = until(async || {
-        ask(&format!("127.0.0.1:{first}"), question, |answer| {
-            let (_, body) = str::from_utf8(answer).ok()?.split_once("\r\n\r\n")?;
-            usize::try_from(serde_json::from_str::<serde_json::Value>(body).ok()?["leader"].as_u64()?).ok()
-        })
-        .await
-    })
-    .await?;
-    let pids = ports.map(|port| listener(above, port)).into_iter().collect::<anyhow::Result<_>>()?;
-    Ok(Started { children: vec![child], pids, leader: leader - 1, ports })
+    spawn(&mut command, &data.join("0.log"))
+}
+
+/// Returns the child processes of a process; none if it has exited.
+fn children(parent: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
+    let lists: String =
+        threads.flat_map(|thread| fs::read_to_string(thread.path().join("children"))).collect();
+    lists.split_whitespace().flat_map(str::parse).collect()
 }
 
 /// Returns the broker on that port among the children of a process.
 fn listener(parent: u32, port: u16) -> anyhow::Result<u32> {
     let wanted = format!("BROKER_HTTP_PORT={port}");
-    let mut children = String::new();
-    for thread in fs::read_dir(format!("/proc/{parent}/task"))? {
-        children += &fs::read_to_string(thread?.path().join("children"))?;
-    }
-    for pid in children.split_whitespace() {
+    for pid in children(parent) {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         if environment.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes()) {
-            return Ok(pid.parse()?);
+            return Ok(pid);
         }
     }
     bail!("no broker on port {port}")
 }
 
-async fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyhow::Result<Started> {
+fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyhow::Result<Vec<Child>> {
     let routes = ports.map(|port| format!("\"nats://127.0.0.1:{}\"", port + 10)).join(", ");
     let interval = if sync { "sync_interval: always" } else { "" };
     let mut children = Vec::new();
@@ -251,31 +273,11 @@ async fn nats(program: &Path, data: &Path, ports: [u16; 3], sync: bool) -> anyho
         let log = data.join(format!("{index}.log"));
         children.push(spawn(Command::new(program).arg("-c").arg(&file), &log)?);
     }
-    let stream = format!(
-        "{{\"name\":\"{0}\",\"subjects\":[\"{0}\"],\"num_replicas\":3,\"storage\":\"file\"}}",
-        nats::SUBJECT
-    );
-    let question = format!(
-        "{}PUB $JS.API.STREAM.CREATE.{subject} start.1 {}\r\n{stream}\r\nPUB $JS.API.STREAM.INFO.{subject} start.2 0\r\n\r\n",
-        nats::hello("start"),
-        stream.len(),
-        subject = nats::SUBJECT
-    );
-    let leader = until(async || {
-        ask(&format!("127.0.0.1:{}", ports[0]), question.as_bytes(), |answer| {
-            let text = str::from_utf8(answer).ok()?;
-            let information = text.split_once("MSG start.2 ")?.1;
-            let leader = information.split_once("\"leader\":\"n")?.1.chars().next()?;
-            leader.to_digit(10)
-        })
-        .await
-    })
-    .await?;
-    let pids = children.iter().filter_map(Child::id).collect();
-    Ok(Started { children, pids, leader: leader as usize, ports })
+    Ok(children)
 }
 
-async fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Started> {
+/// The two delays are shortened so that a deleted topic frees its disk space at once.
+fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Vec<Child>> {
     let voters = [0, 1, 2].map(|index| format!("{}@127.0.0.1:{}", index + 1, ports[index] + 10)).join(",");
     let classes = jars.join("*");
     let mut children = Vec::new();
@@ -284,7 +286,8 @@ async fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Star
             "process.roles=broker,controller\nnode.id={}\ncontroller.quorum.voters={voters}\n\
              listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{}\n\
              controller.listener.names=CONTROLLER\nlog.dirs={}\n\
-             default.replication.factor=3\nmin.insync.replicas=2\n",
+             default.replication.factor=3\nmin.insync.replicas=2\n\
+             log.segment.delete.delay.ms=500\nlog.initial.task.delay.ms=500\n",
             index + 1,
             port + 10,
             data.join(index.to_string()).display()
@@ -303,19 +306,5 @@ async fn kafka(jars: &Path, data: &Path, ports: [u16; 3]) -> anyhow::Result<Star
         command.arg("-cp").arg(&classes).args(["-Xms512m", "-Xmx1g", "kafka.Kafka"]).arg(&file);
         children.push(spawn(&mut command, &data.join(format!("{index}.log")))?);
     }
-    let question = kafka::ask_for_topic();
-    let leads =
-        until(async || ask(&format!("127.0.0.1:{}", ports[0]), &question, kafka::leader).await).await?;
-    let leader = ports.iter().position(|port| *port == leads).context("an unknown leader")?;
-    let pids = children.iter().filter_map(Child::id).collect();
-    Ok(Started { children, pids, leader, ports })
-}
-
-/// Has the disk finish what a server left in memory, so that the next one doesn't wait for it.
-///
-/// # Errors
-/// When `sync` can't be run.
-pub(crate) async fn settle() -> anyhow::Result<()> {
-    ensure!(Command::new("sync").status().await?.success(), "sync failed");
-    Ok(())
+    Ok(children)
 }

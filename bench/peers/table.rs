@@ -1,53 +1,46 @@
-//! Medians of all rounds, as a table for docs/reference/performance.md.
+//! The results as Markdown tables. A figure is the median of the rounds, and a ratio the median of the rounds' ratios.
 
+use super::figures::Figures;
 use std::fmt;
 
-/// What one load did to one server.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Figures {
-    /// Records a second.
-    pub(crate) rate: f64,
-    /// Latency of a request, ms.
-    pub(crate) p50: f64,
-    /// The same.
-    pub(crate) p99: f64,
-    /// Processor time of the leader, µs a record.
-    pub(crate) leader_us: f64,
-    /// Of all servers together.
-    pub(crate) all_us: f64,
-    /// Bytes that the leader wrote, for each record.
-    pub(crate) written: f64,
-    /// Memory of the largest server, MiB.
-    pub(crate) memory: f64,
-}
+/// The names of the build that is measured, and of the one that it is compared with.
+pub(crate) const OURS: &str = "Pubsub";
+pub(crate) const BEFORE: &str = "Pubsub before";
 
-impl fmt::Display for Figures {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { rate, p50, p99, leader_us, all_us, written, memory } = self;
-        write!(
-            f,
-            "{rate:.0} records/s, {p50:.1} / {p99:.1} ms, {leader_us:.1} µs of the leader, {all_us:.1} µs of all, {written:.0} B \
-             written, {memory:.0} MiB"
-        )
-    }
-}
-
-/// Figures by load and server, in the order in which they came.
+/// Rows in the order of their first round.
 #[derive(Debug, Default)]
-pub(crate) struct Table(Vec<(&'static str, &'static str, Vec<Figures>)>);
+pub(crate) struct Table(Vec<Row>);
 
-impl Table {
-    /// Adds one round's.
-    pub(crate) fn add(&mut self, load: &'static str, server: &'static str, figures: Figures) {
-        match self.0.iter_mut().find(|row| (row.0, row.1) == (load, server)) {
-            Some(row) => row.2.push(figures),
-            None => self.0.push((load, server, vec![figures])),
-        }
+#[derive(Debug)]
+struct Row {
+    load: String,
+    partitions: u32,
+    system: &'static str,
+    rounds: Vec<Figures>,
+}
+
+type Column = fn(&Figures) -> f64;
+const RATE: Column = |it| it.outcome.rate;
+const P50: Column = |it| it.outcome.p50;
+const P99: Column = |it| it.outcome.p99;
+
+impl Row {
+    fn median(&self, column: Column) -> f64 {
+        median(self.rounds.iter().map(column).collect())
+    }
+
+    /// Divides each round by the same round of another row, so that drift of the machine cancels out.
+    fn ratios(&self, other: &Self, column: Column) -> Vec<f64> {
+        self.rounds.iter().zip(&other.rounds).map(|(ours, theirs)| column(ours) / column(theirs)).collect()
+    }
+
+    fn ratio(&self, other: &Self, column: Column) -> String {
+        let ratio = median(self.ratios(other, column));
+        if ratio.is_finite() { format!("{ratio:.2}") } else { String::new() }
     }
 }
 
-fn median(rounds: &[Figures], of: impl Fn(&Figures) -> f64) -> f64 {
-    let mut values: Vec<f64> = rounds.iter().map(of).collect();
+fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
     if values.len().is_multiple_of(2) {
@@ -57,32 +50,78 @@ fn median(rounds: &[Figures], of: impl Fn(&Figures) -> f64) -> f64 {
     }
 }
 
-impl fmt::Display for Table {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Table {
+    /// Adds the figures of the next round.
+    pub(crate) fn add(&mut self, load: &str, partitions: u32, system: &'static str, figures: Figures) {
+        match self.position(load, partitions, system) {
+            Some(index) => self.0[index].rounds.push(figures),
+            None => self.0.push(Row { load: load.to_owned(), partitions, system, rounds: vec![figures] }),
+        }
+    }
+
+    fn position(&self, load: &str, partitions: u32, system: &str) -> Option<usize> {
+        self.0.iter().position(|row| row.load == load && row.partitions == partitions && row.system == system)
+    }
+
+    fn row(&self, load: &str, partitions: u32, system: &str) -> Option<&Row> {
+        self.position(load, partitions, system).map(|index| &self.0[index])
+    }
+
+    fn write_medians(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "| load | server | records/s | Pubsub ÷ it | p50 / p99, ms | µs a record: leader / all | written a record, B | memory, MiB |"
+            "| load | partitions | system | records/s | Pubsub ÷ it | ÷ 1 partition | p50 / p99, ms \
+             | CPU µs a record: busiest / all | written ÷ payload | memory, MiB |"
         )?;
-        writeln!(f, "|---|---|---|---|---|---|---|---|")?;
-        let mut ours = 0.0;
-        let mut last = "";
-        for (load, server, rounds) in &self.0 {
-            let of = |of: fn(&Figures) -> f64| median(rounds, of);
-            let rate = of(|one| one.rate);
-            let ratio = if *load == last { format!("{:.2}", ours / rate) } else { String::new() };
-            if *load != last {
-                (last, ours) = (load, rate);
-            }
+        writeln!(f, "|---|---|---|---|---|---|---|---|---|---|")?;
+        for row in &self.0 {
+            let Row { load, partitions, system, .. } = row;
+            let ours = self.row(load, *partitions, OURS).filter(|_| *system != OURS);
+            let single = self.row(load, 1, system).filter(|_| *partitions != 1);
             writeln!(
                 f,
-                "| {load} | {server} | {rate:.0} | {ratio} | {:.1} / {:.1} | {:.1} / {:.1} | {:.0} | {:.0} |",
-                of(|one| one.p50),
-                of(|one| one.p99),
-                of(|one| one.leader_us),
-                of(|one| one.all_us),
-                of(|one| one.written),
-                of(|one| one.memory),
+                "| {load} | {partitions} | {system} | {:.0} | {} | {} | {:.2} / {:.2} | {:.2} / {:.2} | {:.2} | {:.0} |",
+                row.median(RATE),
+                ours.map(|ours| ours.ratio(row, RATE)).unwrap_or_default(),
+                single.map(|single| row.ratio(single, RATE)).unwrap_or_default(),
+                row.median(P50),
+                row.median(P99),
+                row.median(|it| it.busiest_us),
+                row.median(|it| it.all_us),
+                row.median(|it| it.written),
+                row.median(|it| it.memory),
             )?;
+        }
+        Ok(())
+    }
+
+    fn write_changes(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "\n{OURS} ÷ {BEFORE}, medians of the rounds' ratios:\n")?;
+        writeln!(
+            f,
+            "| load | partitions | records/s | in each round | p50 | p99 | CPU a record | written |"
+        )?;
+        writeln!(f, "|---|---|---|---|---|---|---|---|")?;
+        for before in self.0.iter().filter(|row| row.system == BEFORE) {
+            let Row { load, partitions, .. } = before;
+            let Some(ours) = self.row(load, *partitions, OURS) else { continue };
+            let rounds: Vec<String> = ours.ratios(before, RATE).iter().map(|it| format!("{it:.2}")).collect();
+            let [rate, p50, p99, cpu, written] =
+                [RATE, P50, P99, |it| it.all_us, |it| it.written].map(|column| ours.ratio(before, column));
+            // Readers cause next to no writes, so their ratio would be noise.
+            let written = if before.median(|it| it.written) < 0.01 { "" } else { &written };
+            let rounds = rounds.join(" ");
+            writeln!(f, "| {load} | {partitions} | {rate} | {rounds} | {p50} | {p99} | {cpu} | {written} |")?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_medians(f)?;
+        if self.0.iter().any(|row| row.system == BEFORE) {
+            self.write_changes(f)?;
         }
         Ok(())
     }
@@ -90,26 +129,40 @@ impl fmt::Display for Table {
 
 #[cfg(test)]
 mod tests {
+    use super::super::figures::Outcome;
     use super::*;
 
+    fn figures(rate: f64) -> Figures {
+        let outcome = Outcome { records: 1, rate, p50: 1.0, p99: 2.0 };
+        Figures { outcome, busiest_us: 3.0, all_us: 4.0, written: 5.0, memory: 6.0 }
+    }
+
     #[test]
-    fn rows_hold_medians_and_ratios_to_the_first_server() {
-        let figures = |rate| Figures {
-            rate,
-            p50: 1.0,
-            p99: 2.0,
-            leader_us: 3.0,
-            all_us: 4.0,
-            written: 5.0,
-            memory: 6.0,
-        };
+    fn rows_hold_medians_and_ratios_to_pubsub_and_to_one_partition() {
         let mut table = Table::default();
         for rate in [100.0, 900.0, 200.0] {
-            table.add("some load", "ours", figures(rate));
-            table.add("some load", "theirs", figures(rate / 2.0));
+            table.add("load", 1, OURS, figures(rate));
+            table.add("load", 1, "theirs", figures(rate / 2.0));
+            table.add("load", 100, OURS, figures(rate / 4.0));
         }
         let text = table.to_string();
-        assert!(text.contains("| some load | ours | 200 |  | 1.0 / 2.0 | 3.0 / 4.0 | 5 | 6 |"), "{text}");
-        assert!(text.contains("| some load | theirs | 100 | 2.00 |"), "{text}");
+        assert!(
+            text.contains("| load | 1 | Pubsub | 200 |  |  | 1.00 / 2.00 | 3.00 / 4.00 | 5.00 | 6 |"),
+            "{text}"
+        );
+        assert!(text.contains("| load | 1 | theirs | 100 | 2.00 |  |"), "{text}");
+        assert!(text.contains("| load | 100 | Pubsub | 50 |  | 0.25 |"), "{text}");
+    }
+
+    #[test]
+    fn builds_are_compared_round_by_round() {
+        let mut table = Table::default();
+        // The ratio of the medians would be 0.5.
+        for (ours, before) in [(100.0, 50.0), (200.0, 400.0), (900.0, 450.0)] {
+            table.add("load", 1, OURS, figures(ours));
+            table.add("load", 1, BEFORE, figures(before));
+        }
+        let text = table.to_string();
+        assert!(text.contains("| load | 1 | 2.00 | 2.00 0.50 2.00 | 1.00 |"), "{text}");
     }
 }

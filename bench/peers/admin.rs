@@ -1,0 +1,120 @@
+//! Creates and deletes topics: over the Kafka protocol for Pubsub and Kafka, and with JetStream's API for NATS.
+
+use super::kafka::list;
+use super::nats::SUBJECT;
+use super::socket::Socket;
+use anyhow::{Context, ensure};
+use pubsub_core::kafka::Api;
+use pubsub_core::kafka::codec::{Reader, Writer};
+use serde_json::json;
+use std::time::Duration;
+
+const TIMEOUT_MS: i32 = 10_000;
+const TOPIC_ALREADY_EXISTS: i16 = 36;
+
+/// The brokers of a partition, by index.
+pub(crate) struct Placement {
+    pub(crate) partition: u32,
+    pub(crate) leader: usize,
+    pub(crate) replicas: Vec<usize>,
+}
+
+/// Creates a topic unless it exists. With `sync`, Kafka syncs each append on every replica.
+///
+/// # Errors
+/// Also while a broker is missing, because it would lead none of the partitions.
+pub(crate) async fn create(address: &str, topic: &str, size: (u32, i16), sync: bool) -> anyhow::Result<()> {
+    let mut socket = Socket::open(address).await?;
+    let response = metadata(&mut socket, &[]).await?;
+    let brokers = brokers(&mut Reader::new(&response, false))?;
+    ensure!(brokers == 3, "{brokers} of 3 brokers are running");
+    let (partitions, replicas) = size;
+    let settings: &[_] = if sync { &[("flush.messages", "1")] } else { &[] };
+    let mut body = Writer::bare();
+    // One topic, with no explicit assignment.
+    body.i32(1).string(topic).i32(partitions.cast_signed()).i16(replicas).i32(0);
+    body.list(settings, |body, (name, value)| {
+        body.string(name).string(value);
+    });
+    body.i32(TIMEOUT_MS).i8(0);
+    let response = socket.call(Api::CreateTopics, 2, &body.into_bytes()).await?;
+    let mut from = Reader::new(&response, false);
+    let _throttle_and_topic = (from.i32()?, from.i32()?, from.string()?);
+    let (error, reason) = (from.i16()?, from.nullable_string()?.unwrap_or_default());
+    ensure!(
+        matches!(error, 0 | TOPIC_ALREADY_EXISTS),
+        "CreateTopics failed with Kafka error {error}: {reason}"
+    );
+    Ok(())
+}
+
+/// Deletes a topic.
+pub(crate) async fn delete(address: &str, topic: &str) -> anyhow::Result<()> {
+    let mut body = Writer::bare();
+    body.i32(1).string(topic).i32(TIMEOUT_MS);
+    let response = Socket::open(address).await?.call(Api::DeleteTopics, 1, &body.into_bytes()).await?;
+    let mut from = Reader::new(&response, false);
+    let _throttle_and_topic = (from.i32()?, from.i32()?, from.string()?);
+    let error = from.i16()?;
+    ensure!(error == 0, "DeleteTopics failed with Kafka error {error}");
+    Ok(())
+}
+
+async fn metadata(socket: &mut Socket, topics: &[&str]) -> anyhow::Result<bytes::Bytes> {
+    let mut body = Writer::bare();
+    body.list(topics, |body, topic| {
+        body.string(topic);
+    });
+    // The request must not create the topic.
+    body.i8(0);
+    socket.call(Api::Metadata, 4, &body.into_bytes()).await
+}
+
+/// Reads a Metadata response up to its topics, and returns the number of brokers.
+fn brokers(from: &mut Reader<'_>) -> anyhow::Result<usize> {
+    let _throttle = from.i32()?;
+    let brokers = list(from, |from| Ok((from.i32()?, from.string()?, from.i32()?, from.nullable_string()?)))?;
+    let _cluster_and_controller = (from.nullable_string()?, from.i32()?);
+    Ok(brokers.len())
+}
+
+/// Returns where the partitions of a topic are.
+///
+/// # Errors
+/// Also until every partition has its preferred leader and all replicas in sync.
+pub(crate) async fn placements(address: &str, topic: &str) -> anyhow::Result<Vec<Placement>> {
+    let response = metadata(&mut Socket::open(address).await?, &[topic]).await?;
+    let mut from = Reader::new(&response, false);
+    brokers(&mut from)?;
+    let (_topics, error, _name, _internal) = (from.i32()?, from.i16()?, from.string()?, from.bool()?);
+    ensure!(error == 0, "Metadata failed with Kafka error {error}");
+    let partitions = list(&mut from, |from| {
+        Ok((from.i16()?, from.i32()?, from.i32()?, list(from, Reader::i32)?, list(from, Reader::i32)?))
+    })?;
+    let index = |id: i32| usize::try_from(id - 1);
+    let mut placements = Vec::new();
+    for (error, partition, leader, replicas, isr) in partitions {
+        let ready = error == 0 && replicas.first() == Some(&leader) && isr.len() == replicas.len();
+        ensure!(ready, "partition {partition} has leader {leader}, replicas {replicas:?} and ISR {isr:?}");
+        let replicas = replicas.into_iter().map(index).collect::<Result<_, _>>()?;
+        placements.push(Placement { partition: partition.try_into()?, leader: index(leader)?, replicas });
+    }
+    placements.sort_by_key(|placement| placement.partition);
+    Ok(placements)
+}
+
+/// Creates the NATS stream unless it exists, and returns where it is.
+///
+/// # Errors
+/// Also until the stream has a leader.
+pub(crate) async fn stream(address: &str) -> anyhow::Result<Placement> {
+    let settings = json!({"name": SUBJECT, "subjects": [SUBJECT], "num_replicas": 3, "storage": "file"});
+    let (subject, settings) = (format!("$JS.API.STREAM.CREATE.{SUBJECT}"), settings.to_string());
+    let mut socket = Socket::open_nats(address).await?;
+    // A cluster without a leader does not reply.
+    let reply =
+        tokio::time::timeout(Duration::from_secs(1), socket.request(&subject, settings.as_bytes())).await??;
+    let leader = reply["cluster"]["leader"].as_str().and_then(|name| name.strip_prefix('n'));
+    let leader = leader.context("the stream has no leader")?.parse()?;
+    Ok(Placement { partition: 0, leader, replicas: vec![0, 1, 2] })
+}

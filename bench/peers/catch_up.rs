@@ -1,0 +1,98 @@
+//! Catch-up reads: readers go through a backlog from its start, and check the offset and every byte of each value.
+
+use super::client::{Client, ReadOptions};
+use super::figures::{Outcome, Seen};
+use super::load::Backlog;
+use super::target::{Route, Target};
+use super::values::Numbered;
+use anyhow::ensure;
+use futures::future::try_join_all;
+use std::time::{Duration, Instant};
+
+/// Each reader reads the whole topic, with one connection to each of its brokers.
+const READERS: usize = 4;
+/// Connections to each broker that publish the backlog.
+const PUBLISHERS: usize = 16;
+/// A follower may learn of the last commit a moment after the publisher.
+const WAIT_MS: i32 = 5_000;
+
+/// Returns the number of the value that belongs at an offset.
+fn number(partition: u32, offset: u64) -> u64 {
+    u64::from(partition) << 40 | offset
+}
+
+/// Publishes the backlog. Each partition has one batch in flight, so that every value gets the offset that it names.
+pub(crate) async fn fill(target: &Target, backlog: Backlog, bytes: usize) -> anyhow::Result<()> {
+    let values = Numbered::new(bytes);
+    let publish = async |route: &Route, partitions: &[u32]| {
+        let mut client = target.client(route).await?;
+        for first in (0..backlog.records).step_by(usize::try_from(backlog.batch)?) {
+            for &partition in partitions {
+                let offsets = first..first + backlog.batch;
+                let batch: Vec<_> = offsets.map(|offset| values.value(number(partition, offset))).collect();
+                client.publish(partition, &batch).await?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    let shares = target.routes.iter().flat_map(|route| {
+        route.partitions.chunks(route.partitions.len().div_ceil(PUBLISHERS)).map(move |share| (route, share))
+    });
+    try_join_all(shares.map(|(route, share)| publish(route, share))).await?;
+    Ok(())
+}
+
+/// Reads the backlog repeatedly for at least this time. Every pass is completed.
+///
+/// # Errors
+/// When a record is missing, repeated, out of order or changed.
+pub(crate) async fn run(
+    target: &Target,
+    backlog: Backlog,
+    bytes: usize,
+    time: Duration,
+) -> anyhow::Result<Outcome> {
+    let values = Numbered::new(bytes);
+    let begun = Instant::now();
+    let read = async |route: &Route| {
+        let (mut client, mut seen) = (target.client(route).await?, Seen::default());
+        while seen.records == 0 || begun.elapsed() < time {
+            pass(&mut client, route, backlog, &values, &mut seen).await?;
+        }
+        anyhow::Ok(seen)
+    };
+    let seen = try_join_all((0..READERS).flat_map(|_| &target.routes).map(read)).await?;
+    Ok(Outcome::of(seen, begun.elapsed()))
+}
+
+/// Reads the partitions of a route once, from the first record to the last.
+async fn pass(
+    client: &mut Client,
+    route: &Route,
+    backlog: Backlog,
+    values: &Numbered,
+    seen: &mut Seen,
+) -> anyhow::Result<()> {
+    let options = ReadOptions { binary: backlog.binary, wait_ms: WAIT_MS };
+    let mut cursors = route.cursors(0);
+    while let Some(&first) = cursors.first() {
+        let (since, mut records) = (Instant::now(), 0);
+        let check = |partition, offset, value: &[u8]| {
+            ensure!(offset < backlog.records, "a record that was not published");
+            ensure!(values.number(value)? == number(partition, offset), "the value of another record");
+            records += 1;
+            Ok(())
+        };
+        client.read(&mut cursors, options, check).await?;
+        ensure!(
+            records > 0,
+            "partition {} returned no records at offset {} of {}",
+            first.partition,
+            first.next_offset,
+            backlog.records
+        );
+        seen.add(records, since);
+        cursors.retain(|cursor| cursor.next_offset < backlog.records);
+    }
+    Ok(())
+}

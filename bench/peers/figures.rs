@@ -1,0 +1,86 @@
+//! What one run of a load measured.
+
+use super::server::Usage;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+/// What one connection observed.
+#[derive(Default)]
+pub(crate) struct Seen {
+    pub(crate) records: u64,
+    latencies: Vec<Duration>,
+}
+
+impl Seen {
+    /// Counts records that were started at `since` and have just completed.
+    pub(crate) fn add(&mut self, records: u64, since: Instant) {
+        self.records += records;
+        self.latencies.push(since.elapsed());
+    }
+}
+
+/// What all clients observed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outcome {
+    pub(crate) records: u64,
+    /// Records a second.
+    pub(crate) rate: f64,
+    /// Latency of a request, or from publish to consumption, ms.
+    pub(crate) p50: f64,
+    pub(crate) p99: f64,
+}
+
+impl Outcome {
+    pub(crate) fn of(seen: Vec<Seen>, took: Duration) -> Self {
+        let records = seen.iter().map(|one| one.records).sum();
+        let mut latencies: Vec<Duration> = seen.into_iter().flat_map(|one| one.latencies).collect();
+        latencies.sort_unstable();
+        let at = |percent: usize| {
+            latencies.get(latencies.len() * percent / 100).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)
+        };
+        Self { records, rate: records as f64 / took.as_secs_f64(), p50: at(50), p99: at(99) }
+    }
+}
+
+/// What the clients observed, and what it cost the servers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Figures {
+    pub(crate) outcome: Outcome,
+    /// Processor time of the busiest server, µs a record.
+    pub(crate) busiest_us: f64,
+    /// Of all servers together.
+    pub(crate) all_us: f64,
+    /// Bytes that a server wrote for each byte of the values, averaged over the servers.
+    pub(crate) written: f64,
+    /// Memory of the largest server, MiB.
+    pub(crate) memory: f64,
+}
+
+impl Figures {
+    /// Takes the servers' usage before the load, at its end, and once they have stopped writing.
+    pub(crate) fn new(outcome: Outcome, value_bytes: usize, [before, after, settled]: [&[Usage]; 3]) -> Self {
+        let each = |end: &[Usage], of: fn(&Usage) -> u64| -> Vec<f64> {
+            let spent = end.iter().zip(before).map(|(end, start)| of(end).saturating_sub(of(start)));
+            spent.map(|spent| spent as f64 / outcome.records.max(1) as f64).collect()
+        };
+        let (us, written) = (each(after, |it| it.processor_us), each(settled, |it| it.written_bytes));
+        Self {
+            outcome,
+            busiest_us: us.iter().copied().fold(0.0, f64::max),
+            all_us: us.iter().sum(),
+            written: written.iter().sum::<f64>() / (written.len() * value_bytes) as f64,
+            memory: after.iter().map(|it| it.memory_mib).max().unwrap_or_default() as f64,
+        }
+    }
+}
+
+impl fmt::Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { outcome: Outcome { rate, p50, p99, .. }, all_us, written, memory, .. } = self;
+        write!(
+            f,
+            "{rate:.0} records/s, {p50:.2} / {p99:.2} ms, {all_us:.2} µs a record, {written:.2} B written a payload \
+             byte, {memory:.0} MiB"
+        )
+    }
+}

@@ -1,0 +1,62 @@
+//! Publish-to-consume latency: records are published on a fixed schedule while one consumer waits for them.
+
+use super::client::{Client, ReadOptions};
+use super::figures::{Outcome, Seen};
+use super::target::Target;
+use super::values::Numbered;
+use anyhow::{Context, ensure};
+use futures::future::{try_join, try_join_all};
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// Publishers take turns, so that a slow acknowledgement does not delay the next record.
+const PUBLISHERS: u32 = 32;
+/// Time for the consumer's first request to arrive.
+const HEAD_START: Duration = Duration::from_millis(10);
+const READ: ReadOptions = ReadOptions { binary: false, wait_ms: 5_000 };
+
+/// Publishes `rate` records a second to a topic with one partition, and measures when each one is consumed.
+///
+/// # Errors
+/// When a record is missing, repeated or changed.
+pub(crate) async fn run(target: &Target, rate: u32, bytes: usize, time: Duration) -> anyhow::Result<Outcome> {
+    let route = &target.routes[0];
+    let total = u32::try_from(time.as_millis() * u128::from(rate) / 1_000)?;
+    let values = Numbered::new(bytes);
+    let publishers = try_join_all((0..PUBLISHERS).map(|_| target.client(route))).await?;
+    let mut consumer = target.client(route).await?;
+    consumer.subscribe().await?;
+    let in_flight = RefCell::new(HashMap::new());
+    let begun = Instant::now() + HEAD_START;
+    let publish = async |first: u32, mut client: Client| {
+        for number in (first..total).step_by(PUBLISHERS as usize) {
+            let mut since = begun + Duration::from_secs(number.into()) / rate;
+            // A publisher that the system has delayed counts from its schedule. The timer's own delay does not count.
+            if Instant::now() < since {
+                tokio::time::sleep_until(since.into()).await;
+                since = Instant::now();
+            }
+            in_flight.borrow_mut().insert(u64::from(number), since);
+            client.publish(0, &[values.value(number.into())]).await?;
+        }
+        anyhow::Ok(())
+    };
+    let consume = async {
+        let (mut cursors, mut seen) = (route.cursors(target.records), Seen::default());
+        while seen.records < u64::from(total) {
+            let earlier = seen.records;
+            let arrive = |_, _, value: &[u8]| {
+                let since = in_flight.borrow_mut().remove(&values.number(value)?);
+                seen.add(1, since.context("a record that was received before, or not published")?);
+                Ok(())
+            };
+            consumer.read(&mut cursors, READ, arrive).await?;
+            ensure!(seen.records > earlier, "only {earlier} of {total} records arrived");
+        }
+        Ok(seen)
+    };
+    let publishers = (0..).zip(publishers).map(|(first, client)| publish(first, client));
+    let (_, seen) = try_join(try_join_all(publishers), consume).await?;
+    Ok(Outcome::of(vec![seen], begun.elapsed()))
+}

@@ -1,0 +1,175 @@
+//! The loads, and the systems that each one is applied to.
+
+use super::server::Kind;
+
+/// One workload.
+#[derive(Clone, Debug)]
+pub(crate) struct Load {
+    /// Its name in the tables.
+    pub(crate) name: String,
+    pub(crate) work: Work,
+    /// Size of a record's value.
+    pub(crate) bytes: usize,
+    /// The partition counts to measure. They share their rounds, so that they can be compared.
+    pub(crate) partitions: &'static [u32],
+    pub(crate) via: Via,
+    /// The protocol that is used with Pubsub.
+    protocol: Protocol,
+}
+
+/// What the clients do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Work {
+    /// Publish as fast as the system acknowledges.
+    Publish(Shape),
+    /// Publish this many records a second, while a consumer waits for them.
+    Latency(u32),
+    /// Read records that were published before.
+    CatchUp(Backlog),
+    /// Run Kafka's performance tool.
+    Tool,
+}
+
+/// How records are published.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Shape {
+    /// This many publishers, each waiting for its record.
+    Single(u32),
+    /// One record a request, 64 of them in flight on each of four connections.
+    Streams,
+    /// Twenty batches of this many records in flight, compressed with LZ4 where the protocol supports that.
+    Batches(u32),
+    /// The same with random bytes, uncompressed.
+    Incompressible(u32),
+    /// One publisher that spreads this many records over the partitions, and waits for all of them.
+    Spread(u32),
+}
+
+/// The records of a catch-up read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    /// Records in each partition; a multiple of `batch`.
+    pub(crate) records: u64,
+    /// Records in each published batch.
+    pub(crate) batch: u64,
+    /// Whether HTTP readers request record batches instead of JSON.
+    pub(crate) binary: bool,
+}
+
+/// The broker that clients connect to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Via {
+    Leader,
+    Follower,
+    /// The topic has two replicas, and clients use the third broker.
+    NoReplica,
+}
+
+/// A client protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Http,
+    Kafka,
+    Nats,
+}
+
+impl Load {
+    fn new(name: &str, work: Work, bytes: usize) -> Self {
+        let name = name.to_owned();
+        Self { name, work, bytes, partitions: &[1], via: Via::Leader, protocol: Protocol::Http }
+    }
+
+    fn over(self, partitions: &'static [u32]) -> Self {
+        Self { partitions, ..self }
+    }
+
+    /// Returns the load over HTTP and over the Kafka protocol.
+    fn in_both_protocols(self) -> [Self; 2] {
+        let name = format!("{}, Kafka protocol", self.name);
+        [self.clone(), Self { name, protocol: Protocol::Kafka, ..self }]
+    }
+
+    /// Returns every load, in the order of the tables.
+    pub(crate) fn all() -> Vec<Self> {
+        let tool = |name, bytes| Self { protocol: Protocol::Kafka, ..Self::new(name, Work::Tool, bytes) };
+        let latency = Self::new("publish-to-consume latency at 1,000/s, 100 B", Work::Latency(1_000), 100);
+        let mut all = Self::publishes();
+        all.extend(latency.in_both_protocols());
+        all.extend(Self::reads());
+        all.push(tool("Kafka's performance tool, 100 B", 100));
+        all.push(tool("Kafka's performance tool, 1 KiB", 1_024));
+        all
+    }
+
+    fn publishes() -> Vec<Self> {
+        let load = |name, shape, bytes| Self::new(name, Work::Publish(shape), bytes);
+        let forwarded = load("64 single publishers, not to the leader", Shape::Single(64), 100);
+        let mut all = vec![
+            load("1 single publisher, 100 B", Shape::Single(1), 100),
+            load("64 single publishers, 1 KiB", Shape::Single(64), 1_024),
+            Self { via: Via::Follower, ..forwarded },
+            load("256 single records in flight, 100 B", Shape::Streams, 100),
+            load("batches of 200, 1 KiB", Shape::Batches(200), 1_024),
+        ];
+        let both = [
+            load("64 single publishers, 100 B", Shape::Single(64), 100).over(&[1, 100]),
+            load("batches of 1,000, 100 B", Shape::Batches(1_000), 100).over(&[1, 100]),
+            load("incompressible batches of 1,000, 100 B", Shape::Incompressible(1_000), 100),
+            load("incompressible batches of 200, 1 KiB", Shape::Incompressible(200), 1_024),
+            load("incompressible batches of 1 MB, 1 kB", Shape::Incompressible(1_000), 1_000).over(&[100]),
+            load("100 records a request, 1 kB", Shape::Spread(100), 1_000).over(&[100]),
+        ];
+        all.extend(both.into_iter().flat_map(Self::in_both_protocols));
+        all
+    }
+
+    /// Each backlog is larger than the brokers' cache of recent batches.
+    fn reads() -> Vec<Self> {
+        let load = |name, backlog, bytes| Self::new(name, Work::CatchUp(backlog), bytes);
+        let remote = |load: &Self| Self {
+            name: format!("{}, broker without a replica", load.name),
+            via: Via::NoReplica,
+            ..load.clone()
+        };
+        let backlog = |records, batch, binary| Backlog { records, batch, binary };
+        let json = load("catch-up read, 100 B", backlog(200_000, 1_000, false), 100);
+        let binary = load("catch-up read of whole batches, 1 KiB", backlog(50_000, 200, true), 1_024);
+        let small =
+            load("catch-up read of small batches, 200 B", backlog(1_000, 10, false), 200).over(&[100]);
+        let remote = [remote(&json), remote(&binary)];
+        [json, binary, small].into_iter().flat_map(Self::in_both_protocols).chain(remote).collect()
+    }
+
+    /// Returns a load of this many publishers that wait for each record.
+    pub(crate) fn of(publishers: u32) -> Self {
+        Self::new("single publishers, 100 B", Work::Publish(Shape::Single(publishers)), 100)
+    }
+
+    /// Returns the load that warms a system up for this one.
+    pub(crate) fn warm_up(&self) -> Self {
+        match self.work {
+            // The tool cannot be stopped after a given time. Its producer sends batches of 16 kB.
+            Work::Tool => {
+                let records = u32::try_from(16_000 / self.bytes).expect("at most 16,000");
+                Self { work: Work::Publish(Shape::Incompressible(records)), ..self.clone() }
+            }
+            Work::Publish(_) | Work::Latency(_) | Work::CatchUp(_) => self.clone(),
+        }
+    }
+
+    /// Returns the protocol in which a system gets this load, or `None` if it is left out.
+    pub(crate) fn protocol(&self, kind: Kind, partitions: u32) -> Option<Protocol> {
+        let basic = self.protocol == Protocol::Http && partitions == 1 && self.via == Via::Leader;
+        let in_kafka = self.protocol == Protocol::Kafka;
+        match (kind, self.work) {
+            (Kind::Pubsub, _) => Some(self.protocol),
+            // A stream has no partitions, and its clients neither batch nor compress.
+            (Kind::Nats { .. }, Work::Publish(Shape::Incompressible(_)) | Work::CatchUp(_)) => None,
+            (Kind::Nats { .. }, _) => basic.then_some(Protocol::Nats),
+            // Kafka's producer always batches, and syncing makes no difference to reads.
+            (Kind::Kafka { .. }, Work::Publish(Shape::Streams)) => None,
+            (Kind::Kafka { sync }, Work::CatchUp(_)) => (in_kafka && !sync).then_some(Protocol::Kafka),
+            (Kind::Kafka { .. }, _) => (basic || in_kafka).then_some(Protocol::Kafka),
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! A topic on a running cluster, ready for a load.
+
+use super::admin::{self, Placement};
+use super::client::{Client, Cursor, ReadOptions};
+use super::load::{Protocol, Via};
+use super::server::{Cluster, Kind, System, until};
+use anyhow::{Context, ensure};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// Numbers the topics, because Kafka's cluster outlives them.
+static TOPICS: AtomicU32 = AtomicU32::new(0);
+
+/// Where a load goes.
+pub(crate) struct Target {
+    pub(crate) system: System,
+    pub(crate) cluster: Rc<Cluster>,
+    pub(crate) protocol: Protocol,
+    pub(crate) topic: String,
+    pub(crate) partitions: u32,
+    pub(crate) routes: Vec<Route>,
+    /// Records that the topic holds.
+    pub(crate) records: u64,
+}
+
+/// A broker, and the partitions for which clients use it.
+pub(crate) struct Route {
+    pub(crate) address: String,
+    pub(crate) partitions: Vec<u32>,
+}
+
+impl Route {
+    /// Returns a cursor at this offset for each partition.
+    pub(crate) fn cursors(&self, next_offset: u64) -> Vec<Cursor> {
+        self.partitions.iter().map(|&partition| Cursor { partition, next_offset }).collect()
+    }
+}
+
+impl Target {
+    /// Creates an empty topic and waits until its leaders serve it.
+    ///
+    /// # Errors
+    /// When the cluster or the topic does not become ready in time.
+    pub(crate) async fn create(
+        system: &System,
+        cluster: Rc<Cluster>,
+        protocol: Protocol,
+        partitions: u32,
+        via: Via,
+    ) -> anyhow::Result<Self> {
+        let topic = format!("orders-{}", TOPICS.fetch_add(1, Ordering::Relaxed));
+        let size = (partitions, if via == Via::NoReplica { 2 } else { 3 });
+        let placements = match system.kind {
+            Kind::Nats { .. } => until(async || Ok(vec![admin::stream(&cluster.address(0)).await?])).await,
+            Kind::Pubsub => until(async || create_topic(&cluster, &topic, size, false).await).await,
+            Kind::Kafka { sync } => until(async || create_topic(&cluster, &topic, size, sync).await).await,
+        };
+        let placements = placements
+            .with_context(|| format!("{} is not ready; it logged:\n{}", system.name, cluster.logs()))?;
+        let routes = routes(&placements, via, |broker| match protocol {
+            Protocol::Kafka => cluster.kafka_address(broker),
+            Protocol::Http | Protocol::Nats => cluster.address(broker),
+        });
+        Ok(Self { system: system.clone(), cluster, protocol, topic, partitions, routes, records: 0 })
+    }
+
+    /// Connects to the broker of a route.
+    pub(crate) async fn client(&self, route: &Route) -> anyhow::Result<Client> {
+        Client::open(self.protocol, &route.address, &self.topic).await
+    }
+
+    /// Frees the topic's disk space. The clusters of other systems than Kafka are stopped with their last target.
+    pub(crate) async fn remove(self) -> anyhow::Result<()> {
+        if !matches!(self.system.kind, Kind::Kafka { .. }) {
+            return Ok(());
+        }
+        admin::delete(&self.cluster.kafka_address(0), &self.topic).await?;
+        until(async || {
+            ensure!(!self.cluster.has_files_of(&self.topic), "Kafka keeps the files of {}", self.topic);
+            Ok(())
+        })
+        .await
+    }
+}
+
+async fn create_topic(
+    cluster: &Cluster,
+    topic: &str,
+    size: (u32, i16),
+    sync: bool,
+) -> anyhow::Result<Vec<Placement>> {
+    admin::create(&cluster.kafka_address(0), topic, size, sync).await?;
+    let placements = admin::placements(&cluster.kafka_address(0), topic).await?;
+    ensure!(placements.len() == size.0 as usize, "{topic} has {} partitions", placements.len());
+    // A broker may be listed as a leader before it acts as one.
+    for route in routes(&placements, Via::Leader, |broker| cluster.kafka_address(broker)) {
+        let mut client = Client::open(Protocol::Kafka, &route.address, topic).await?;
+        client
+            .read(&mut route.cursors(0), ReadOptions { binary: false, wait_ms: 0 }, |_, _, _| Ok(()))
+            .await?;
+    }
+    Ok(placements)
+}
+
+fn routes(placements: &[Placement], via: Via, address: impl Fn(usize) -> String) -> Vec<Route> {
+    let mut brokers: BTreeMap<usize, Vec<u32>> = BTreeMap::new();
+    for Placement { partition, leader, replicas } in placements {
+        let broker = match via {
+            Via::Leader => *leader,
+            Via::Follower => (leader + 1) % 3,
+            Via::NoReplica => (0..3).find(|broker| !replicas.contains(broker)).expect("two replicas"),
+        };
+        brokers.entry(broker).or_default().push(*partition);
+    }
+    brokers.into_iter().map(|(broker, partitions)| Route { address: address(broker), partitions }).collect()
+}
