@@ -1,18 +1,15 @@
 //! Brokers of 0.2.0 have no typed requests: they exchange the routes of the client API over links. This module translates.
 
+pub(crate) mod fetch;
 pub(crate) mod tunnel;
 
 use crate::peer::link::{LinkError, Links};
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
-use pubsub_core::ids::{At, BrokerId, ControllerEpoch, LeaderEpoch, TopicId, TopicName, TopicPartition};
-use pubsub_core::peer::{Applied, Change, Fetch, PageHead, Request, TopicChange};
-use pubsub_core::record::Batch;
+use pubsub_core::ids::{At, BrokerId, ControllerEpoch, TopicId, TopicName, TopicPartition};
+use pubsub_core::peer::{Applied, Change, Request, TopicChange};
 use pubsub_core::wire::admin::TopicsCreated;
-use pubsub_core::wire::client::{
-    AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER,
-    METADATA_HEADER, Polled, TOPIC_ID_HEADER,
-};
+use pubsub_core::wire::client::{METADATA_HEADER, Polled, TOPIC_ID_HEADER};
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::link::{Kind, RequestHead, write_head};
 use serde_json::{Value, json};
@@ -30,37 +27,42 @@ pub(crate) async fn ask(
     image: &Image,
     timeout: Duration,
 ) -> Result<Bytes, LinkError> {
-    let (head, body) = as_http(to, request, image).ok_or(LinkError::Older)?;
+    if let Request::Fetch(wanted) = request {
+        return fetch::ask(links, to, wanted, image, timeout).await;
+    }
+    let response = send(links, to, as_http(to, request, image).ok_or(LinkError::Older)?, timeout).await?;
+    as_typed(request, &response, image).ok_or(LinkError::NoAnswer)
+}
+
+async fn send(
+    links: &Links,
+    to: BrokerId,
+    (head, body): (RequestHead, Value),
+    timeout: Duration,
+) -> Result<http::Response<Bytes>, LinkError> {
     let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
     let response = links.ask(to, Kind::Request, [write_head(&head), body], timeout).await?;
-    tunnel::read_answer(response)
-        .and_then(|response| as_typed(request, &response, image))
-        .ok_or(LinkError::NoAnswer)
+    tunnel::read_answer(response).ok_or(LinkError::NoAnswer)
+}
+
+/// Returns a request for the records of a partition.
+fn records(image: &Image, at: TopicPartition, query: &str) -> Option<RequestHead> {
+    let name = escaped(image.topics.get(&at.topic)?.name.as_str());
+    Some(RequestHead {
+        method: "GET".to_owned(),
+        path: format!("/topics/{name}/records?partition={}&{query}", at.partition),
+        headers: vec![(TOPIC_ID_HEADER.to_owned(), at.topic.0.to_string())],
+    })
 }
 
 fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHead, Value)> {
-    let mut headers = vec![("content-type".to_owned(), "application/json".to_owned())];
-    let mut records = |at: &TopicPartition, query: String| {
-        headers.push((TOPIC_ID_HEADER.to_owned(), at.topic.0.to_string()));
-        let name = &image.topics.get(&at.topic)?.name;
-        Some((
-            "GET",
-            format!("/topics/{}/records?partition={}&{query}", escaped(name.as_str()), at.partition),
-            Value::Null,
-        ))
-    };
+    let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     let (method, path, body) = match request {
-        Request::Fetch(Fetch { partition, from, records_max, bytes_max, wait_ms, newest }) => {
-            let bytes_max = bytes_max.max(&1);
-            let query =
-                format!("from={from}&max_records={records_max}&max_bytes={bytes_max}&wait_ms={wait_ms}");
-            let route = records(partition, query)?;
-            headers.push(("accept".to_owned(), BATCH_MEDIA_TYPE.to_owned()));
-            headers.extend((!newest).then(|| (AS_IT_IS_HEADER.to_owned(), "1".to_owned())));
-            route
-        }
-        Request::ListOffset(partition, start) => {
-            records(partition, format!("from={start}&max_records=1&max_bytes=1"))?
+        Request::ListOffset(at, start) => {
+            return Some((
+                records(image, *at, &format!("from={start}&max_records=1&max_bytes=1"))?,
+                Value::Null,
+            ));
         }
         Request::Describe(name) => ("GET", format!("/admin/topics/{}", escaped(name.as_str())), Value::Null),
         Request::Load => ("GET", format!("/admin/brokers/{to}/load"), Value::Null),
@@ -72,7 +74,8 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
             let separator = if path.contains('?') { '&' } else { '?' };
             (method, format!("{path}{separator}timeout_ms={}", timeout_ms.max(&1)), body)
         }
-        Request::ExportRecords(..)
+        Request::Fetch(_)
+        | Request::ExportRecords(..)
         | Request::ImportRecords { .. }
         | Request::ExportProgress(_)
         | Request::ExportDelayed(_) => return None,
@@ -159,17 +162,6 @@ fn as_typed(request: &Request, response: &http::Response<Bytes>, image: &Image) 
         });
     }
     let head = match request {
-        Request::Fetch(fetch) => {
-            let number = |name| header(name)?.parse::<u64>().ok();
-            let head = PageHead {
-                from: Batch::decode(body.clone())
-                    .map_or(fetch.from, |first| first.base_offset().max(fetch.from)),
-                high_watermark: number(HIGH_WATERMARK_HEADER)?,
-                log_end: number(LOG_END_HEADER)?,
-                leader_epoch: LeaderEpoch(number(LEADER_EPOCH_HEADER)?.try_into().ok()?),
-            };
-            return Some([write_head(&json!({ "Ok": head })), body.clone()].concat().into());
-        }
         Request::ListOffset(..) => {
             let polled: Polled = serde_json::from_slice(body).ok()?;
             json!(polled.records.first().map_or(polled.next_offset, |record| record.offset))

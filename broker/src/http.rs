@@ -19,12 +19,12 @@ use crate::service::Service;
 use crate::service::context::{Context, PEER, Routing};
 use crate::service::error::ServiceError;
 use crate::service::memory::Memory;
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
+use axum::{Extension, Router};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -128,14 +128,16 @@ fn published_to(request: &Request) -> Option<String> {
 
 /// Returns the client API of a broker.
 pub(crate) fn api(service: Service, origins: Origins) -> Api {
-    let (cluster, access) = (service.broker.inner.control.cluster.clone(), service.access().clone());
+    let (cluster, access) = (service.cluster_id(), service.access().clone());
     let app = App::new(service);
     let routes =
         Router::new().merge(ui::routes()).merge(routes()).nest("/v1", routes()).with_state(app.clone());
     let stamp = Stamp::new(app.id, cluster, app.requests.clone(), Some(access), app.memory.clone());
     // With named origins, each answer tells browsers of them.
     let publishing = origins.named.is_empty().then(|| (app.clone(), stamp.clone()));
-    let probes = probes().with_state(app).fallback(error::no_route);
+    // The probe port exists for scrapers that have no token.
+    let scraper = Extension(Context::new(Principal::System, "probe", None));
+    let probes = probes().with_state(app).layer(scraper).fallback(error::no_route);
     Api { publishing, routes: wrap(routes, stamp, origins), probes }
 }
 

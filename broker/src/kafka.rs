@@ -1,7 +1,7 @@
 //! The listener for programs that speak Kafka's protocol: the same topics and records as for everybody else.
 
 mod admin;
-mod fetch;
+pub(crate) mod fetch;
 mod frames;
 mod groups;
 
@@ -18,6 +18,7 @@ use crate::net::server::{accept, greet};
 use crate::net::tls::{Encryption, Socket};
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::error::ServiceError;
 use crate::service::memory::{Pieces, RequestLease};
 use bytes::BytesMut;
 use frames::{FrameError, Frames};
@@ -26,8 +27,8 @@ use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use outbox::Outbox;
 use produce::Producing;
-use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
-use pubsub_core::ids::{TopicId, TopicName, TopicPartition};
+use pubsub_core::control::image::Image;
+use pubsub_core::ids::TopicPartition;
 use pubsub_core::kafka::answers::Node;
 use pubsub_core::kafka::codec::{Malformed, Writer};
 use pubsub_core::kafka::{Api, Code, Head, HeadError, answers, requests};
@@ -74,9 +75,7 @@ impl Kafka {
     /// Waits until tokens can be checked, and returns whether they can. Clients give up after an authentication or
     /// authorization error, but reconnect after a closed connection.
     async fn can_check_tokens(&self) -> bool {
-        let mut status = self.service.broker.inner.control.status.clone();
-        let ready = async { while !self.service.access().is_ready() && status.changed().await.is_ok() {} };
-        tokio::time::timeout(START_WAIT, ready).await.is_ok()
+        tokio::time::timeout(START_WAIT, self.service.await_grants()).await.is_ok()
     }
 
     /// Accepts until cancelled.
@@ -90,7 +89,7 @@ impl Kafka {
         cancel: CancellationToken,
     ) -> anyhow::Result<()> {
         // Wanted from now on; until all brokers can read them, batches are converted, and large ones refused.
-        self.service.broker.reaches(LARGE_KAFKA_LEVEL);
+        self.service.reaches(LARGE_KAFKA_LEVEL);
         while let Some((stream, from)) = accept(&listener, &cancel).await {
             let (kafka, encryption, cancel) = (self.clone(), encryption.clone(), cancel.clone());
             tokio::spawn(cancel.run_until_cancelled_owned(async move {
@@ -276,7 +275,7 @@ impl Conversation {
     }
 
     fn image(&self) -> Option<Arc<Image>> {
-        self.kafka.service.broker.image()
+        self.kafka.service.current_image()
     }
 }
 
@@ -284,17 +283,14 @@ fn ready(to: Writer) -> Answer {
     std::future::ready(Some(to.finish())).boxed()
 }
 
-/// Looks a topic up by its name. Internal ones are nobody's to use.
-fn topic<'a>(image: &'a Image, name: &str) -> Option<(TopicId, &'a TopicEntry)> {
-    let name = TopicName::try_from(name).ok().filter(|name| !name.is_internal())?;
-    image.topic_by_name(&name).map(|(id, entry)| (id, &**entry))
-}
-
-/// Looks a partition up by its topic's name.
-fn partition<'a>(image: &'a Image, name: &str, index: i32) -> Option<(TopicPartition, &'a PartitionEntry)> {
-    let (topic, entry) = topic(image, name)?;
-    let partition = u32::try_from(index).ok()?;
-    Some((TopicPartition { topic, partition }, entry.partitions.get(usize::try_from(partition).ok()?)?))
+/// Returns the code for a failed operation on a topic or one of its partitions.
+fn topic_code(error: &ServiceError) -> Code {
+    match error.0.status {
+        401 | 403 => Code::TopicAuthorizationFailed,
+        404 => Code::UnknownTopicOrPartition,
+        500 => Code::KafkaStorageError,
+        _ => Code::NotLeaderOrFollower,
+    }
 }
 
 /// Reads a list of topics with what becomes of each partition.

@@ -161,7 +161,7 @@ impl Listeners {
             named,
             api_base: self.api_base.clone(),
             on_loopback: self.client_addr.ip().is_loopback(),
-            images: Some(service.broker.images()),
+            images: Some(service.cluster_layer().images()),
         };
         http::api(service.clone(), origins)
     }
@@ -309,7 +309,7 @@ impl Shared {
 
 /// Starts the background tasks.
 fn spawn_background(running: &mut shutdown::Tasks, service: &Service, graves: mpsc::Receiver<Grave>) {
-    let broker = &service.broker;
+    let broker = service.cluster_layer();
     running.spawn("dead letters", |cancel| tasks::dead_letter::run(service.clone(), graves, cancel));
     running.spawn("delayed records", |cancel| tasks::delay::run(service.clone(), cancel));
     running.spawn("topic names", |cancel| tasks::disk::name_topics(broker.clone(), cancel));
@@ -378,6 +378,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             events: opened.events,
             endpoints: shared.endpoints.clone(),
             links: shared.links(&control),
+            reads: shared.links(&control),
             questions,
             metrics: shared.metrics.clone(),
             stopping: stopping.clone(),

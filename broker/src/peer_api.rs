@@ -156,8 +156,8 @@ fn malformed(error: serde_json::Error) -> Box<Response> {
 
 /// Returns why a sender is not to be listened to: it means another broker, or belongs to another cluster.
 fn refusal(peers: &Peers, to: BrokerId, cluster: Option<ClusterId>) -> Option<Response> {
-    let mine = *peers.service.broker.inner.control.cluster.borrow();
-    let (code, detail) = match misdirected(peers.service.broker.id(), mine, to, cluster)? {
+    let mine = *peers.service.cluster_layer().inner.control.cluster.borrow();
+    let (code, detail) = match misdirected(peers.service.cluster_layer().id(), mine, to, cluster)? {
         Misdirected::OtherBroker => ("OTHER_BROKER", "another broker has this address now"),
         Misdirected::OtherCluster => {
             tracing::error!(theirs = ?cluster, ours = ?mine, "a broker of another cluster sent a request");
@@ -185,7 +185,7 @@ async fn messages(State(peers): State<Peers>, body: Bytes) -> Response {
     }
     for message in bundle.messages {
         let input = Input::Message { from: header.from, from_storage: header.from_storage, message };
-        if peers.service.broker.inner.control.inbox.send(ToControl::Input(input)).await.is_err() {
+        if peers.service.cluster_layer().inner.control.inbox.send(ToControl::Input(input)).await.is_err() {
             return stopping();
         }
     }
@@ -256,7 +256,8 @@ async fn batch(State(peers): State<Peers>, body: Bytes) -> Response {
         Ok(wanted) => wanted,
         Err(refusal) => return *refusal,
     };
-    let read = peers.service.broker.inner.store.read(partition, offset, offset.saturating_add(1), 1).await;
+    let read =
+        peers.service.cluster_layer().inner.store.read(partition, offset, offset.saturating_add(1), 1).await;
     match read.ok().and_then(|batches| batches.into_iter().next()) {
         Some(batch) => batch.bytes().clone().into_response(),
         None => refuse(StatusCode::NOT_FOUND, "NOT_HERE", "this broker has no intact copy of the batch"),

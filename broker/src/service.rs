@@ -1,7 +1,7 @@
 //! The broker's operations, whatever the protocol. Each validates, authorizes, routes and executes a typed request.
 
 pub(crate) mod admin;
-mod authorization;
+pub(crate) mod authorization;
 pub(crate) mod backup;
 pub(crate) mod context;
 pub(crate) mod coordinator;
@@ -11,16 +11,19 @@ pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod fetch;
 pub(crate) mod groups;
-pub(crate) mod kafka_fetch;
+pub(crate) mod members;
 pub(crate) mod memory;
 pub(crate) mod monitoring;
 pub(crate) mod offsets;
 pub(crate) mod page;
 mod peer_handlers;
 mod peer_requests;
+pub(crate) mod poll;
 pub(crate) mod publish;
 pub(crate) mod queue;
+mod recovery;
 pub(crate) mod session;
+pub(crate) mod stream;
 pub(crate) mod topics;
 
 use crate::auth::Access;
@@ -28,10 +31,13 @@ use crate::cluster::broker::Broker;
 use crate::cluster::groups::members::Members;
 use memory::Memory;
 use page::Pages;
-use pubsub_core::ids::BrokerId;
+use pubsub_core::control::image::Image;
+use pubsub_core::ids::{BrokerId, ClusterId};
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use tokio::sync::watch;
 
 /// The one service of a process; cloning is cheap.
 #[derive(Clone)]
@@ -39,15 +45,15 @@ pub(crate) struct Service(Arc<ServiceState>);
 
 /// See [`Service`].
 pub(crate) struct ServiceState {
-    pub(crate) broker: Broker,
+    broker: Broker,
     pub(crate) id: BrokerId,
     access: Access,
     /// The state of Kafka group members.
-    pub(crate) members: Members,
+    members: Members,
     /// Rotates among equally good partitions and replicas.
     turns: AtomicU32,
     /// Pages that readers have not finished.
-    pub(crate) pages: Pages,
+    pages: Pages,
     pub(crate) memory: Memory,
 }
 
@@ -72,6 +78,56 @@ impl Service {
             pages: Pages::default(),
             memory,
         }))
+    }
+
+    /// Returns the cluster layer, for background tasks and requests of other brokers. It checks no grants, so `http` and `kafka`
+    /// must not call this.
+    pub(crate) fn cluster_layer(&self) -> &Broker {
+        &self.broker
+    }
+
+    /// Returns the newest committed image; `None` until this broker has joined a cluster.
+    pub(crate) fn current_image(&self) -> Option<Arc<Image>> {
+        self.broker.image()
+    }
+
+    pub(crate) fn cluster_id(&self) -> watch::Receiver<Option<ClusterId>> {
+        self.broker.inner.control.cluster.clone()
+    }
+
+    /// Returns the controller, if this broker has heard from it recently.
+    pub(crate) fn controller(&self) -> Option<BrokerId> {
+        self.broker.inner.control.status.borrow().controller
+    }
+
+    /// Returns the addresses that brokers have announced for Kafka clients.
+    pub(crate) fn kafka_addresses(&self) -> BTreeMap<BrokerId, String> {
+        self.broker.inner.endpoints.kafka()
+    }
+
+    /// See [`Broker::ready`].
+    pub(crate) fn ready(&self) -> Result<(), String> {
+        self.broker.ready()
+    }
+
+    /// See [`Broker::reaches`].
+    pub(crate) fn reaches(&self, level: u16) -> bool {
+        self.broker.reaches(level)
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.broker.is_stopping()
+    }
+
+    /// Completes when the broker begins to stop.
+    pub(crate) async fn stopping(&self) {
+        self.broker.stopping().await;
+    }
+
+    /// Waits until tokens can be checked.
+    pub(crate) async fn await_grants(&self) {
+        let mut status = self.broker.inner.control.status.clone();
+        while !self.access.is_ready() && status.changed().await.is_ok() {}
     }
 
     /// Returns the authenticator.

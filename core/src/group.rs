@@ -133,6 +133,19 @@ pub enum GroupRequest {
 }
 
 impl GroupRequest {
+    /// Returns whether a lost response leaves the outcome unknown. Any other request can be repeated without harm.
+    pub fn is_write(&self) -> bool {
+        match self {
+            Self::Commit { .. }
+            | Self::Delete { .. }
+            | Self::Leave { .. }
+            | Self::Configure { .. }
+            | Self::Import { .. }
+            | Self::Reset { .. } => true,
+            Self::Join { .. } | Self::Describe { .. } | Self::List | Self::Work(_) => false,
+        }
+    }
+
     /// Notes that it is sent after an earlier try.
     pub fn sent_again(&mut self) {
         if let Self::Commit { again, .. } = self {

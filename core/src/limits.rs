@@ -169,8 +169,6 @@ pub const REQUEST_TIMEOUT_MS_MAX: u64 = 60_000;
 pub const BODY_TIMEOUT_MS: u64 = 30_000;
 /// Bytes of a body past the limit that are still read, so that its sender gets the refusal and not a broken connection.
 pub const BODY_DISCARDED_MAX: usize = 64 << 20;
-/// Partitions that one poll waits on at once; further ones take turns.
-pub const POLL_PARTITIONS_MAX: usize = 64;
 /// Largest answer that is taken over from another broker, bytes: a full page and one more record, which escapes in JSON make up to
 /// six times as large.
 pub const FORWARD_ANSWER_BYTES_MAX: usize = POLL_BYTES_MAX + 6 * RECORD_BYTES_MAX + (1 << 20);

@@ -1,19 +1,21 @@
 //! Typed requests between brokers, carried by [`crate::wire::link::Kind::Rpc`] frames.
 //!
 //! A request is a JSON head followed by a body, which is empty unless the variant describes it. A response has the same form;
-//! its head is a `Result` of the type that the variant names, or of a [`crate::wire::error::Problem`]. A new variant needs a
+//! its head is a `Result` of the type that the variant names, or of a [`Problem`]. A new variant needs a
 //! new frame kind or a feature level, because an older broker closes the link on a request that it cannot parse.
 
 use crate::access::{Grant, Subject};
 use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use crate::wire::admin::{AlterTopicRequest, CreateTopicRequest};
+use crate::wire::error::Problem;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// What one broker asks another. The sender authorizes reads and imports; the controller authorizes a proposal again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Reads committed records from the receiver's replica. Returns a [`PageHead`], with the batches as the body.
+    /// Reads committed records from the receiver's replicas. Returns a list of [`FetchedPartition`], with their batches in that
+    /// order as the body.
     Fetch(Fetch),
     /// Returns the [`Offset`] that a start means on the receiver's replica.
     ListOffset(TopicPartition, Start),
@@ -54,34 +56,53 @@ impl Request {
     }
 }
 
-/// A read of one partition.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+/// A read of partitions from one broker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetch {
+    /// They are read in this order until a limit is reached. The response omits the rest.
+    pub partitions: Vec<FetchPartition>,
+    /// Maximum number of records.
+    pub records_max: u32,
+    /// Approximate maximum size; at least one batch is returned. With 0, only watermarks are.
+    pub bytes_max: usize,
+    /// How long a request for watermarks waits until one of the partitions has a record, or changes its leader.
+    pub wait_ms: u64,
+    /// Whether a follower at its end first catches up with what the leader has acknowledged.
+    pub newest: bool,
+    /// Whether the reader gets batches as they are stored, and decides for itself what to do at an offset outside the log.
+    /// A follower then serves only offsets that it knows to be committed.
+    pub exact: bool,
+}
+
+/// Where a [`Fetch`] reads one partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct FetchPartition {
     /// The partition.
     pub partition: TopicPartition,
     /// The first offset wanted.
     pub from: Offset,
-    /// Maximum number of records.
-    pub records_max: u32,
-    /// Approximate maximum size; at least one batch is returned.
+    /// Approximate maximum size for this partition.
     pub bytes_max: usize,
-    /// How long to wait for a record.
-    pub wait_ms: u64,
-    /// Whether a follower at its end first catches up with what the leader has acknowledged.
-    pub newest: bool,
 }
 
-/// The state of the replica that served a [`Fetch`].
+/// An index into [`Fetch::partitions`], and the result for that partition.
+pub type FetchedPartition = (usize, Result<PageHead, Box<Problem>>);
+
+/// The state of the replica that served a partition of a [`Fetch`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct PageHead {
     /// The requested offset, or the next one that the log still has.
     pub from: Offset,
+    /// The first offset that is kept.
+    pub log_start: Offset,
     /// Records below it are committed.
     pub high_watermark: Offset,
     /// The next offset to be appended.
     pub log_end: Offset,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
+    /// The length of its batches in the body.
+    pub bytes: usize,
 }
 
 /// The state of the replica that served an export.

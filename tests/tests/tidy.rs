@@ -170,13 +170,7 @@ fn broker_adapters_go_through_the_service() {
 
 #[test]
 fn broker_service_and_tasks_use_no_protocol_types() {
-    // The one exception, which ARCHITECTURE.md explains.
-    let known = ["service/kafka_fetch.rs uses pubsub_core::kafka"];
-    assert_eq!(
-        layers::protocol_types(&modules_of("broker")),
-        known,
-        "only adapters know HTTP and Kafka requests"
-    );
+    assert_none(layers::protocol_types(&modules_of("broker")), "only adapters know HTTP and Kafka requests");
 }
 
 #[test]

@@ -77,6 +77,8 @@ pub(crate) struct Inner {
     pub(crate) endpoints: Endpoints,
     /// To the leaders of other partitions, for records.
     pub(crate) links: Links,
+    /// To other replicas, for the records that consumers read: small requests must not wait behind them.
+    pub(crate) reads: Links,
     /// To all brokers, for everything else that is asked of them.
     pub(crate) questions: Links,
     pub(crate) metrics: Arc<Metrics>,

@@ -162,21 +162,9 @@ impl GroupsHandle {
     }
 }
 
-/// Returns what is known of a request whose answer was lost: a change may have been made, and only a commit may be made
-/// again without harm, which is for the caller to decide. Anything else may simply be asked again.
+/// Returns what is known of a request whose response was lost.
 fn unanswered(request: &GroupRequest) -> GroupError {
-    match request {
-        GroupRequest::Commit { .. }
-        | GroupRequest::Delete { .. }
-        | GroupRequest::Leave { .. }
-        | GroupRequest::Configure { .. }
-        | GroupRequest::Import { .. }
-        | GroupRequest::Reset { .. } => GroupError::Unknown,
-        GroupRequest::Join { .. }
-        | GroupRequest::Describe { .. }
-        | GroupRequest::List
-        | GroupRequest::Work(_) => GroupError::Unavailable,
-    }
+    if request.is_write() { GroupError::Unknown } else { GroupError::Unavailable }
 }
 
 /// Says that nothing was done, because this broker does not coordinate (yet).

@@ -79,6 +79,18 @@ impl Ends {
         led.collect()
     }
 
+    /// Returns a partition's watermarks if that broker responds and leads it.
+    pub(crate) async fn at_leader(
+        &self,
+        leader: BrokerId,
+        partition: TopicPartition,
+    ) -> Option<PartitionEnds> {
+        if leader == self.me {
+            return self.held_here(partition, |role| role == Role::Leader);
+        }
+        self.ask(leader, &[partition], PATIENCE).await.ok()?.remove(&partition)
+    }
+
     fn held_here(&self, partition: TopicPartition, fits: impl Fn(Role) -> bool) -> Option<PartitionEnds> {
         let view = self.replicas.view(partition)?;
         let seen = view.borrow();

@@ -5,57 +5,28 @@ pub(crate) mod session;
 
 use crate::auth::Principal;
 use crate::http::serve::query::{Query, decode};
+use crate::service::authorization::Requires;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::ServiceError;
 use axum::extract::Request;
 use http::{HeaderMap, Method, header};
 use pubsub_core::wire::error::ErrorCode;
 
-/// What a route asks for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Needs {
-    /// Nothing.
-    Nothing,
-    /// To be somebody.
-    AnyName,
-    /// To publish to the topic in the URL.
-    Publish,
-    /// To read the topic in the URL, and to use the group if it names one.
-    Consume,
-    /// To manage the topic in the URL.
-    ManageTopic,
-    /// To import records into it.
-    Import,
-    /// To import committed offsets into it.
-    ImportProgress,
-    /// To be allowed anything with that topic.
-    Sight,
-    /// To use the group in the path.
-    UseGroup,
-    /// To manage that group.
-    ManageGroup,
-    /// To monitor the cluster.
-    Monitor,
-    /// To be somebody; the handler knows what is asked for, and checks it.
-    Handler,
-    /// To be an administrator.
-    Cluster,
-}
-
-fn needs(method: &Method, route: &str) -> Needs {
-    match (method.as_str(), route) {
-        ("OPTIONS", _) => Needs::Nothing,
+/// Returns what a route requires; `None` if it is public.
+fn requires(method: &Method, route: &str) -> Option<Requires> {
+    Some(match (method.as_str(), route) {
+        ("OPTIONS", _) => return None,
         ("GET", "/livez" | "/readyz" | "/docs" | "/openapi.json" | "/ui" | "/ui/" | "/ui/{file}") => {
-            Needs::Nothing
+            return None;
         }
-        (_, "/") => Needs::Nothing,
-        ("POST", "/topics/{topic}/publish") => Needs::Publish,
-        ("GET", "/topics/{topic}/records" | "/topics/{topic}/stream" | "/poll") => Needs::Consume,
-        ("GET", "/topics/{topic}/export") => Needs::Consume,
-        ("POST", "/topics/{topic}/import/progress") => Needs::ImportProgress,
-        ("POST", route) if route.starts_with("/topics/{topic}/import") => Needs::Import,
-        ("GET", "/export/progress" | "/export/delayed") => Needs::Handler,
-        ("GET", "/replicas/{topic}" | "/admin/topics/{name}") => Needs::Sight,
+        (_, "/") => return None,
+        ("POST", "/topics/{topic}/publish") => Requires::Publish,
+        ("GET", "/topics/{topic}/records" | "/topics/{topic}/stream" | "/poll") => Requires::Consume,
+        ("GET", "/topics/{topic}/export") => Requires::Consume,
+        ("POST", "/topics/{topic}/import/progress") => Requires::ImportProgress,
+        ("POST", route) if route.starts_with("/topics/{topic}/import") => Requires::Import,
+        ("GET", "/export/progress" | "/export/delayed") => Requires::Token,
+        ("GET", "/replicas/{topic}" | "/admin/topics/{name}") => Requires::DescribeTopic,
         (
             "POST",
             "/subscribe"
@@ -65,11 +36,11 @@ fn needs(method: &Method, route: &str) -> Needs {
             | "/ack"
             | "/admin/topics"
             | "/admin/topics:batch",
-        ) => Needs::Handler,
-        ("GET", "/groups" | "/metadata" | "/admin/isr" | "/admin/topics") => Needs::Handler,
-        ("GET", "/groups/{group}") => Needs::UseGroup,
-        ("DELETE" | "PATCH", "/groups/{group}") | ("POST", "/groups/{group}/reset") => Needs::ManageGroup,
-        ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => Needs::AnyName,
+        ) => Requires::Token,
+        ("GET", "/groups" | "/metadata" | "/admin/isr" | "/admin/topics") => Requires::Token,
+        ("GET", "/groups/{group}") => Requires::UseGroup,
+        ("DELETE" | "PATCH", "/groups/{group}") | ("POST", "/groups/{group}/reset") => Requires::ManageGroup,
+        ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => Requires::Token,
         (
             "GET",
             "/admin/overview"
@@ -78,10 +49,10 @@ fn needs(method: &Method, route: &str) -> Needs {
             | "/stats"
             | "/metrics"
             | "/healthz/cluster",
-        ) => Needs::Monitor,
-        (_, route) if route.starts_with("/admin/topics/{name}") => Needs::ManageTopic,
-        _ => Needs::Cluster,
-    }
+        ) => Requires::Monitor,
+        (_, route) if route.starts_with("/admin/topics/{name}") => Requires::ManageTopic,
+        _ => Requires::Administrator,
+    })
 }
 
 /// Returns the token that a request has: in its header, or in the cookie that [`session`] sets, for pages that can't send headers.
@@ -121,29 +92,12 @@ pub(crate) fn check(cx: &Context, request: &Request, route: Option<&str>) -> Res
     let method = if request.method() == Method::HEAD { &Method::GET } else { request.method() };
     let path = request.uri().path();
     let query = Query::parse(request.uri().query());
-    let topic =
-        || segment(route, path, &["{topic}", "{name}"]).or_else(|| query.text("topic").map(str::to_owned));
-    // The handler refuses a request that names no topic.
-    let on_topic = |may: fn(&Context, &str) -> ServiceResult<()>| {
-        topic().map_or_else(|| cx.is_authenticated(), |topic| may(cx, &topic))
+    let named = |segments, parameter| {
+        segment(route, path, segments).or_else(|| query.text(parameter).map(str::to_owned))
     };
-    let group = || segment(route, path, &["{group}"]).unwrap_or_default();
-    match needs(method, route) {
-        Needs::Nothing => Ok(()),
-        Needs::AnyName | Needs::Handler => cx.is_authenticated(),
-        Needs::Publish => on_topic(Context::may_publish),
-        Needs::Consume => on_topic(|cx, topic| cx.may_consume(topic, None))
-            .and_then(|()| query.text("group_id").map_or(Ok(()), |group| cx.may_use_group(group))),
-        Needs::ManageTopic => on_topic(Context::may_manage_topic),
-        Needs::Import => on_topic(Context::may_import),
-        Needs::ImportProgress => on_topic(Context::may_import_progress),
-        Needs::Sight => on_topic(Context::may_describe_topic),
-        Needs::UseGroup => cx.may_use_group(&group()),
-        Needs::ManageGroup => cx.may_manage_group(&group()),
-        Needs::Monitor => cx.may_monitor(),
-        Needs::Cluster => cx.may_administer(),
-    }
-    .inspect_err(|error| {
+    let (topic, group) = (named(&["{topic}", "{name}"], "topic"), named(&["{group}"], "group_id"));
+    let Some(requires) = requires(method, route) else { return Ok(()) };
+    cx.screen(requires, topic.as_deref(), group.as_deref()).inspect_err(|error| {
         // Anybody can send unauthenticated requests, and they must not flood the log.
         if is_audited(method, route) && error.code() == ErrorCode::Forbidden {
             cx.audit(&format!("{method} {route}"), path, Some(error));
@@ -165,9 +119,12 @@ mod tests {
 
     #[test]
     fn a_route_that_nobody_thought_of_is_for_administrators() {
-        assert_eq!(needs(&Method::GET, "/admin/something-new"), Needs::Cluster);
-        assert_eq!(needs(&Method::PUT, "/livez"), Needs::Cluster);
-        assert_eq!(needs(&Method::DELETE, "/admin/topics/{name}/replicas/{broker}"), Needs::ManageTopic);
+        assert_eq!(requires(&Method::GET, "/admin/something-new"), Some(Requires::Administrator));
+        assert_eq!(requires(&Method::PUT, "/livez"), Some(Requires::Administrator));
+        assert_eq!(
+            requires(&Method::DELETE, "/admin/topics/{name}/replicas/{broker}"),
+            Some(Requires::ManageTopic)
+        );
     }
 
     #[test]

@@ -11,20 +11,13 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header};
 use pubsub_core::control::Risks;
 use pubsub_core::control::image::Image;
-use pubsub_core::group::{GroupReply, GroupRequest};
-use pubsub_core::ids::GroupId;
+
 use pubsub_core::wire::metrics::negotiated;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::time::Instant;
-
-/// Groups whose leases one answer shows.
-const GROUPS_SHOWN_MAX: usize = 64;
-/// How long looking at groups may take while a scraper waits.
-const GROUPS_WAIT: Duration = Duration::from_millis(500);
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Liveness probe: succeeds while the process is running.
 #[utoipa::path(get, path = "/livez", tag = "operations", responses((status = 200, description = "It runs")))]
@@ -35,7 +28,7 @@ pub(crate) async fn livez() -> Json<Value> {
 /// Readiness probe: succeeds if this broker is ready for requests.
 #[utoipa::path(get, path = "/readyz", tag = "operations", responses((status = 200, description = "Ready"), (status = 503, description = "Not ready; the body gives the reason")))]
 pub(crate) async fn readyz(State(app): State<App>) -> Response {
-    match app.broker.ready() {
+    match app.ready() {
         Ok(()) => Json(json!({ "status": "ok", "broker_id": app.id })).into_response(),
         Err(why) => crate::service::error::unavailable(why).into_response(),
     }
@@ -43,9 +36,9 @@ pub(crate) async fn readyz(State(app): State<App>) -> Response {
 
 /// Returns cluster health. For probes, use `/livez` and `/readyz` instead.
 #[utoipa::path(get, path = "/healthz/cluster", tag = "operations", responses((status = 200, description = "`ok`, `degraded` or `down`, and why")))]
-pub(crate) async fn cluster_health(State(app): State<App>) -> ServiceResult<Json<Value>> {
-    let image = app.image().await?;
-    let status = app.broker.status();
+pub(crate) async fn cluster_health(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
+    let monitor = app.monitor(&call.cx)?;
+    let (image, status) = (app.image().await?, monitor.status());
     let health = Health::of(&image, &status, usize::MAX);
     Ok(Json(json!({
         "status": health.status,
@@ -64,9 +57,10 @@ pub(crate) async fn cluster_health(State(app): State<App>) -> ServiceResult<Json
 
 /// Shows counters of election, gossip, replication and storage.
 #[utoipa::path(get, path = "/stats", tag = "operations", responses((status = 200, description = "Counters since the process started")))]
-pub(crate) async fn stats(State(app): State<App>) -> Json<Value> {
-    let status = app.broker.status();
-    let image = app.broker.image();
+pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
+    let monitor = app.monitor(&call.cx)?;
+    let status = monitor.status();
+    let image = app.current_image();
     let ids: Vec<_> = image.iter().flat_map(|image| image.brokers.keys().copied()).collect();
     let mut metrics = serde_json::to_value(status.counters).expect("plain numbers");
     if let Some(metrics) = metrics.as_object_mut() {
@@ -85,13 +79,13 @@ pub(crate) async fn stats(State(app): State<App>) -> Json<Value> {
     let streams = json!({ "records": app.record_streams.taken(), "events": app.event_streams.taken() });
     let mut body =
         json!({ "broker_id": app.id, "timestamp": unix_seconds(), "election": election, "streams": streams });
-    if let (Value::Object(body), Value::Object(more)) = (&mut body, app.broker.stats()) {
+    if let (Value::Object(body), Value::Object(more)) = (&mut body, monitor.stats()) {
         for (name, value) in more {
             body.entry(name).or_insert(value);
         }
         let gossip = body.entry("gossip").or_insert_with(|| json!({}));
         if let Some(gossip) = gossip.as_object_mut() {
-            for (name, value) in gossip_view(&app.broker.gossip()) {
+            for (name, value) in gossip_view(&monitor.gossip()) {
                 gossip.entry(name).or_insert(value);
             }
         }
@@ -103,7 +97,7 @@ pub(crate) async fn stats(State(app): State<App>) -> Json<Value> {
             replication.insert("topics".to_owned(), json!(topics));
         }
     }
-    Json(body)
+    Ok(Json(body))
 }
 
 /// Counts gossip's members by what it thinks of them.
@@ -167,22 +161,23 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
         None => accepts(&call.headers, "application/json"),
     };
     query.finish()?;
-    let leases = leases(&app).await;
+    let monitor = app.monitor(&call.cx)?;
+    let leases = monitor.leases().await;
     let led = led(&app);
     if json {
         let owned: Vec<_> = led.keys().collect();
-        let gossip = app.broker.gossip();
+        let gossip = monitor.gossip();
         return Ok(Json(
             json!({ "broker_id": app.id, "leases": leases, "owned_topics": owned, "gossip": gossip }),
         )
         .into_response());
     }
-    let mut out = app.metrics_text();
+    let mut out = monitor.metrics_text();
     if let Some(end) = out.rfind("# EOF") {
         out.truncate(end);
     }
-    write_view(&mut out, &leases, &led, &app.broker.gossip());
-    write_risks(&mut out, &app.broker.status().risks);
+    write_view(&mut out, &leases, &led, &monitor.gossip());
+    write_risks(&mut out, &monitor.status().risks);
     app.requests.write(&mut out);
     let accept = call.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let (media, out) = negotiated(out, accept);
@@ -192,40 +187,13 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
 /// Returns how many partitions of each topic this broker leads.
 fn led(app: &App) -> BTreeMap<String, usize> {
     let mut led = BTreeMap::new();
-    for entry in app.broker.image().iter().flat_map(|image| visible(image).cloned().collect::<Vec<_>>()) {
+    for entry in app.current_image().iter().flat_map(|image| visible(image).cloned().collect::<Vec<_>>()) {
         let count = entry.partitions.iter().filter(|partition| partition.leader == Some(app.id)).count();
         if count > 0 {
             led.insert(entry.name.to_string(), count);
         }
     }
     led
-}
-
-/// Returns when each group's hold of a topic ends, seconds since 1970, by `topic|group`; what is known in time.
-async fn leases(app: &App) -> BTreeMap<String, f64> {
-    let until = Instant::now() + GROUPS_WAIT;
-    let mut leases = BTreeMap::new();
-    let Ok(Ok(GroupReply::Listed { groups })) =
-        tokio::time::timeout_at(until, app.broker.group(GroupRequest::List, until)).await
-    else {
-        return leases;
-    };
-    let Some(image) = app.broker.image() else { return leases };
-    let looks = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
-        let request = GroupRequest::Describe { group: group.clone() };
-        (group, tokio::time::timeout_at(until, app.broker.group(request, until)).await)
-    });
-    for (group, outcome) in futures::future::join_all(looks).await {
-        let Ok(Ok(GroupReply::Described(description))) = outcome else { continue };
-        for member in &description.members {
-            let ends = unix_seconds() + Duration::from_millis(member.expires_in_ms).as_secs_f64();
-            for entry in member.assigned.iter().filter_map(|(topic, _)| image.topics.get(topic)) {
-                let lease: &mut f64 = leases.entry(format!("{}|{group}", entry.name)).or_insert(ends);
-                *lease = lease.max(ends);
-            }
-        }
-    }
-    leases
 }
 
 fn write_view(

@@ -109,14 +109,14 @@ pub(crate) async fn publish(
         Body::Lines(lines) => at.lines(lines).await,
         // Kept as it came, if that is smaller and every broker can read it.
         Body::Batch { sent, plain }
-            if sent.bytes().len() < plain.bytes().len() && app.broker.reaches(COMPRESSION_LEVEL) =>
+            if sent.bytes().len() < plain.bytes().len() && app.reaches(COMPRESSION_LEVEL) =>
         {
             drop(plain);
             at.batch(sent).await
         }
-        Body::Batch { plain, .. } if plain.is_gap() && !app.broker.reaches(COMPACTION_LEVEL) => Err(
-            unavailable("not all brokers can store an offset gap yet: an upgrade or restart is in progress"),
-        ),
+        Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => Err(unavailable(
+            "not all brokers can store an offset gap yet: an upgrade or restart is in progress",
+        )),
         Body::Batch { plain, .. } => at.batch(plain).await,
     }
 }

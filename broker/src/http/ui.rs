@@ -149,7 +149,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// Returns that, and that the page may ask the cluster's brokers.
 fn policy(app: &App) -> String {
     let mut policy = POLICY.to_owned();
-    let image = app.broker.image();
+    let image = app.current_image();
     for broker in image.iter().flat_map(|image| image.brokers.values()) {
         // What is no plain address would be read as something else here.
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b":/.-[]".contains(&byte);

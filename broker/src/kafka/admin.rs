@@ -1,12 +1,14 @@
 //! Topics and groups for Kafka's tools.
 
-use super::{Answer, Conversation, Ended, Kafka, ready, topic};
+use super::groups::member_code;
+use super::{Answer, Conversation, Ended, Kafka, ready, topic_code};
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
+use crate::service::groups::list;
+use crate::service::members::Refused;
 use futures::FutureExt;
-use pubsub_core::control::image::{Image, TopicConfig};
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
-use pubsub_core::ids::{GroupId, TopicName};
+use pubsub_core::control::image::TopicConfig;
+use pubsub_core::ids::TopicName;
 use pubsub_core::kafka::admin::{self, Changed, Group, NewTopic, OF_TOPIC, Settings};
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
 use pubsub_core::kafka::{Api, Code};
@@ -121,18 +123,16 @@ impl Conversation {
             Api::CreateTopics | Api::DeleteTopics => self.change(api, request, to, v)?,
             Api::DescribeConfigs => {
                 let asked = admin::describe_configs(request)?;
-                let image = self.image();
-                let all: Vec<_> = asked.into_iter().map(|of| self.settings(image.as_deref(), of)).collect();
+                let all: Vec<_> = asked.into_iter().map(|of| self.settings(of)).collect();
                 admin::configs(&mut to, v, &all);
                 ready(to)
             }
             Api::ListGroups => async move {
-                let (code, groups) = match kafka.ask(GroupRequest::List).await {
-                    Ok(GroupReply::Listed { groups }) => (Code::None, groups),
-                    _ => (Code::CoordinatorNotAvailable, Vec::new()),
+                let (code, groups) = match list(&kafka.service, &cx).await {
+                    Ok(list) => (Code::None, list.groups.into_iter().map(|group| group.group_id).collect()),
+                    Err(_) => (Code::CoordinatorNotAvailable, Vec::new()),
                 };
-                let seen = groups.iter().map(ToString::to_string).filter(|group| cx.lists_group(group));
-                admin::groups(&mut to, v, code, &seen.collect::<Vec<_>>());
+                admin::groups(&mut to, v, code, &groups);
                 Some(to.finish())
             }
             .boxed(),
@@ -178,9 +178,8 @@ impl Conversation {
                             ),
                             Ok(body) => kafka.create(&cx, name, body).await,
                         };
-                        let image = kafka.service.broker.image();
-                        let made = image.as_deref().and_then(|image| topic(image, &changed.0));
-                        all.push((changed, made.map(|(id, _)| id.0).unwrap_or_default()));
+                        let made = kafka.service.topic_to_describe(&cx, &changed.0);
+                        all.push((changed, made.map(|topic| topic.id.0).unwrap_or_default()));
                     }
                     admin::created(&mut to, v, &all);
                     Some(to.finish())
@@ -209,18 +208,15 @@ impl Conversation {
         })
     }
 
-    fn settings(&self, image: Option<&Image>, (kind, name): (i8, &str)) -> Settings {
+    fn settings(&self, (kind, name): (i8, &str)) -> Settings {
         let refused = |code| Settings { kind, name: name.to_owned(), code, all: Vec::new() };
         if kind != OF_TOPIC {
             // Brokers have none that could be told in Kafka's words.
             return refused(Code::None);
         }
-        if self.cx.may_describe_topic(name).is_err() {
-            return refused(Code::TopicAuthorizationFailed);
-        }
-        match image.and_then(|image| topic(image, name)) {
-            Some((_, entry)) => Settings { all: settings(&entry.config), ..refused(Code::None) },
-            None => refused(Code::UnknownTopicOrPartition),
+        match self.kafka.service.topic_to_describe(&self.cx, name) {
+            Ok(topic) => Settings { all: settings(&topic.entry.config), ..refused(Code::None) },
+            Err(error) => refused(topic_code(&error)),
         }
     }
 }
@@ -251,24 +247,17 @@ impl Kafka {
 
     async fn described(&self, cx: &Context, name: String) -> Group {
         let refused = |code, name| Group { name, code, members: Vec::new() };
-        if cx.may_use_group(&name).is_err() {
-            return refused(Code::GroupAuthorizationFailed, name);
-        }
-        let Ok(group) = GroupId::try_from(name.as_str()) else { return refused(Code::InvalidGroupId, name) };
-        let image = self.service.broker.image();
-        let described = match self.ask(GroupRequest::Describe { group }).await {
-            Ok(GroupReply::Described(described)) => described,
+        let (described, image) = match self.service.group_state(cx, &name).await {
+            Ok((Some(described), image)) => (described, image),
             // Kafka's tools take it for one that is gone.
-            Err(GroupError::NotFound) => return refused(Code::None, name),
-            _ => return refused(Code::CoordinatorNotAvailable, name),
+            Ok((None, _)) => return refused(Code::None, name),
+            Err(Refused::Member(_)) => return refused(Code::CoordinatorNotAvailable, name),
+            Err(error) => return refused(member_code(error), name),
         };
         let members = described.members.into_iter().map(|member| {
             let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
             for (topic, partition) in member.assigned {
-                let entry = image.as_deref().and_then(|image| image.topics.get(&topic));
-                if let (Some(entry), Ok(partition)) =
-                    (entry.filter(|entry| cx.lists_topic(entry.name.as_str())), i32::try_from(partition))
-                {
+                if let (Some(entry), Ok(partition)) = (image.topics.get(&topic), i32::try_from(partition)) {
                     topics.entry(entry.name.to_string()).or_default().push(partition);
                 }
             }

@@ -1,75 +1,59 @@
 //! Records for Kafka's clients, and where partitions begin and end.
 
-use super::{Answer, Conversation, Ended, Kafka, Reply, each, millis, partition};
-use crate::net::connection::Connection;
-use crate::service::kafka_fetch::FetchResult;
+use super::{Answer, Conversation, Ended, Reply, each, millis, topic_code};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::fetch::{Cursor, Reading};
+use crate::service::memory::Lease;
+use crate::service::page::Page;
+use crate::service::topics::Topic;
 use futures::FutureExt;
-use futures::future::Either;
-use futures::future::join_all;
-use pubsub_core::ids::TopicPartition;
+use futures::future::{Either, join_all};
+use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{self, Fetched, Listed};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::requests::{self, FetchFrom};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_TIMEOUT_MS_MAX};
+use std::cmp::Ordering;
+use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest wait before it is looked anew who may read.
-const SLICE: Duration = Duration::from_secs(2);
-
 /// A partition that may be read, or why not.
-type Place = Result<TopicPartition, Code>;
+type Place = Result<(Topic, TopicPartition), Code>;
 
 impl Conversation {
     fn place(&self, name: &str, index: i32) -> Place {
-        if self.cx.may_consume(name, None).is_err() {
-            return Err(Code::TopicAuthorizationFailed);
-        }
-        let image = self.image().ok_or(Code::NotLeaderOrFollower)?;
-        partition(&image, name, index).map(|(place, _)| place).ok_or(Code::UnknownTopicOrPartition)
+        let topic = self.kafka.service.topic_to_read(&self.cx, name).map_err(|error| topic_code(&error))?;
+        let at = u32::try_from(index).ok().and_then(|index| topic.partition(index).ok());
+        Ok((topic, at.ok_or(Code::UnknownTopicOrPartition)?))
     }
 
     /// Returns what answers once there is something to read, or the client's time is over.
     pub(super) fn fetch(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Result<Reply, Ended> {
         let asked = requests::Fetch::read(request, v)?;
-        let until = Instant::now() + millis(asked.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
+        let mut wait = millis(asked.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
         let bytes_max = usize::try_from(asked.bytes_max).unwrap_or(0).min(POLL_BYTES_MAX);
-        let asked = each(asked.topics, |name, index, from| (self.place(name, index), from));
-        let all = asked.iter().flat_map(|(_, partitions)| partitions);
-        let wanted: Vec<_> =
-            all.clone().filter_map(|(_, (place, from))| Some(((*place).ok()?, *from))).collect();
-        let topics: Vec<_> = asked.iter().map(|(name, _)| name.clone()).collect();
-        let until = if wanted.len() < all.count() { Instant::now() } else { until };
-        let (kafka, cx) = (self.kafka.clone(), self.cx.clone());
-        let connection = self.connection.clone();
+        let (mut topics, mut wanted) = (Vec::<Topic>::new(), Vec::new());
+        let asked = each(asked.topics, |name, index, from| {
+            let (topic, at) = self.place(name, index).inspect_err(|_| wait = Duration::ZERO)?;
+            if topics.last().is_none_or(|last| last.id != topic.id) {
+                topics.push(topic);
+            }
+            wanted.push((at, from));
+            Ok(())
+        });
+        let (service, cx, until) = (self.kafka.service.clone(), self.cx.clone(), Instant::now() + wait);
+        let only_here = self.kafka.outside.is_none();
         let reply = async move {
-            let FetchResult { partitions: fetched, lease, .. } = loop {
-                let fetched = kafka
-                    .fetched(Some(&connection), &wanted, bytes_max, until.min(Instant::now() + SLICE))
-                    .await;
-                let over = Instant::now() >= until
-                    || kafka.service.broker.is_stopping()
-                    || topics.iter().any(|topic| cx.may_consume(topic, None).is_err());
-                if over || fetched.is_starved || fetched.partitions.iter().any(Fetched::tells) {
-                    break fetched;
-                }
-            };
+            let (fetched, lease) =
+                fetched(&service, &cx, (&topics, &wanted), bytes_max, until, only_here).await;
             let mut fetched = fetched.into_iter();
-            let mut answer = |(index, (place, _)): (i32, (Place, FetchFrom))| {
-                let refused = |code| Fetched { code, ..Fetched::default() };
-                (index, place.map_or_else(refused, |_| fetched.next().unwrap_or_default()))
+            let mut answer = |(index, found): (i32, Result<(), Code>)| {
+                (index, found.map_or_else(refused, |()| fetched.next().unwrap_or_default()))
             };
-            let all = asked.into_iter().map(|(name, of)| {
-                let mut of: Vec<_> = of.into_iter().map(&mut answer).collect();
-                // The grant may have been revoked during the wait.
-                if cx.may_consume(&name, None).is_err() {
-                    for (_, fetched) in &mut of {
-                        *fetched = Fetched { code: Code::TopicAuthorizationFailed, ..Fetched::default() };
-                    }
-                }
-                (name, of)
-            });
+            let all = asked.into_iter().map(|(name, of)| (name, of.into_iter().map(&mut answer).collect()));
             answers::fetch(&mut to, v, &all.collect::<Vec<_>>());
             lease.send(to.finish().into())
         };
@@ -85,17 +69,19 @@ impl Conversation {
     ) -> Result<Answer, Ended> {
         let wanted = requests::epoch_ends(request, v)?;
         let wanted = each(wanted, |name, index, epoch| (self.place(name, index), epoch));
-        let broker = self.kafka.service.broker.clone();
+        let (service, cx) = (self.kafka.service.clone(), self.cx.clone());
         Ok(async move {
+            let end = async |place: Place, epoch: i32| {
+                let ((topic, at), epoch) = (place?, LeaderEpoch(u32::try_from(epoch).unwrap_or_default()));
+                let found = service.epoch_end(&cx, &topic, at, epoch).await;
+                let (epoch, end) = found.map_err(|error| topic_code(&error))?;
+                Ok((epoch.map_or(-1, number), end))
+            };
             let mut all = Vec::with_capacity(wanted.len());
             for (name, partitions) in wanted {
                 let mut ends = Vec::with_capacity(partitions.len());
                 for (index, (place, epoch)) in partitions {
-                    let end = match place {
-                        Ok(place) => broker.epoch_end(place, epoch).await,
-                        Err(code) => Err(code),
-                    };
-                    ends.push((index, end));
+                    ends.push((index, end(place, epoch).await));
                 }
                 all.push((name, ends));
             }
@@ -117,14 +103,15 @@ impl Conversation {
             Some(time) => (self.place(name, index), time),
             None => (Err(Code::InvalidRequest), 0),
         });
-        let kafka = self.kafka.clone();
+        let (service, cx, only_here) =
+            (self.kafka.service.clone(), self.cx.clone(), self.kafka.outside.is_none());
         Ok(async move {
             let mut all = Vec::with_capacity(wanted.len());
             for (name, partitions) in wanted {
-                let listed = partitions
-                    .into_iter()
-                    .map(async |(index, (place, time))| (index, kafka.listed(place, time).await));
-                all.push((name, join_all(listed).await));
+                let found = partitions.into_iter().map(async |(index, (place, time))| {
+                    (index, listed(&service, &cx, place, time, only_here).await)
+                });
+                all.push((name, join_all(found).await));
             }
             answers::list_offsets(&mut to, v, &all);
             Some(to.finish())
@@ -133,25 +120,82 @@ impl Conversation {
     }
 }
 
-impl Kafka {
-    async fn fetched(
-        &self,
-        connection: Option<&Connection>,
-        wanted: &[(TopicPartition, FetchFrom)],
-        bytes_max: usize,
-        until: Instant,
-    ) -> FetchResult {
-        match self.outside {
-            Some(_) => self.fetch_anywhere(connection, wanted, bytes_max, until).await,
-            None => self.service.fetch_led(connection, wanted, bytes_max, until).await,
-        }
-    }
+/// Returns one result for each wanted partition. Clients that may reach any broker are served `only_here`; the others have been
+/// told of no epoch, which some take for the first one.
+pub(crate) async fn fetched(
+    service: &Service,
+    cx: &Context,
+    (topics, wanted): (&[Topic], &[(TopicPartition, FetchFrom)]),
+    bytes_max: usize,
+    until: Instant,
+    only_here: bool,
+) -> (Vec<Fetched>, Lease) {
+    let cursors = wanted.iter().map(|(at, from)| Cursor {
+        bytes_max: usize::try_from(from.bytes_max).unwrap_or(0).max(1),
+        leader_epoch: u32::try_from(from.leader_epoch).ok().filter(|_| only_here).map(LeaderEpoch),
+        ..Cursor::new(*at, Offset::try_from(from.offset).unwrap_or(Offset::MAX))
+    });
+    let reading = Reading { only_here, bytes_max: bytes_max.max(1), ..Reading::exact(service, topics, cx) };
+    let filled = reading.each(cursors.collect(), until).await;
+    let (mut left, mut results) = (filled.bytes_max, HashMap::with_capacity(wanted.len()));
+    results.extend(filled.pages.iter().map(|(cursor, page)| (cursor.at, converted(cursor, page, &mut left))));
+    results.extend(filled.failed.iter().map(|(cursor, error)| (cursor.at, refused(topic_code(error)))));
+    let result = |at| results.remove(at).unwrap_or_else(|| refused(Code::InvalidRequest));
+    (wanted.iter().map(|(at, _)| at).map(result).collect(), filled.lease)
+}
 
-    async fn listed(&self, place: Place, time: i64) -> Listed {
-        match (place, &self.outside) {
-            (Err(code), _) => Listed { code, offset: None, leader_epoch: -1 },
-            (Ok(place), Some(_)) => self.list_anywhere(place, time).await,
-            (Ok(place), None) => self.service.broker.list_led(place, time).await,
+/// Converts the batches of a page, while `left` bytes of the response last.
+fn converted(cursor: &Cursor, page: &Page, left: &mut usize) -> Fetched {
+    let code = match cursor.leader_epoch.map(|expected| expected.cmp(&page.leader_epoch)) {
+        Some(Ordering::Less) => return refused(Code::FencedLeaderEpoch),
+        Some(Ordering::Greater) => return refused(Code::UnknownLeaderEpoch),
+        _ if cursor.is_in_log(page) => Code::None,
+        _ => Code::OffsetOutOfRange,
+    };
+    let (mut batches, mut bytes) = (Vec::new(), 0);
+    for batch in page.batches.iter().filter(|_| code == Code::None) {
+        // Batches that were compressed for HTTP grow many times.
+        if bytes >= cursor.bytes_max.min(*left) {
+            break;
         }
+        let Ok(batch) = batch.to_kafka() else { return refused(Code::CorruptMessage) };
+        bytes += batch.len();
+        batches.push(batch);
     }
+    *left = left.saturating_sub(bytes);
+    Fetched { code, high_watermark: page.high_watermark, log_start: page.log_start, batches }
+}
+
+/// Returns where a partition begins or ends, or which record was the first of a time.
+pub(crate) async fn listed(
+    service: &Service,
+    cx: &Context,
+    place: Place,
+    time: i64,
+    only_here: bool,
+) -> Listed {
+    let found = async {
+        let (topic, at) = place?;
+        let since_ms = Some(time).filter(|time| !(-3..0).contains(time));
+        let found = service.leader_offsets(cx, &topic, at, since_ms, only_here).await;
+        let (ends, first) = found.map_err(|error| topic_code(&error))?;
+        let offset = match time {
+            -1 => Some(ends.high_watermark),
+            -2 => Some(ends.log_start),
+            // The newest time is the last record's.
+            -3 => ends.high_watermark.checked_sub(1).filter(|last| *last >= ends.log_start),
+            _ => first,
+        };
+        let leader_epoch = if only_here { number(ends.leader_epoch) } else { -1 };
+        Ok(Listed { code: Code::None, offset, leader_epoch })
+    };
+    found.await.unwrap_or_else(|code| Listed { code, offset: None, leader_epoch: -1 })
+}
+
+fn refused(code: Code) -> Fetched {
+    Fetched { code, ..Fetched::default() }
+}
+
+fn number(epoch: LeaderEpoch) -> i32 {
+    i32::try_from(epoch.0).unwrap_or(i32::MAX)
 }

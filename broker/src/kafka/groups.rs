@@ -4,30 +4,37 @@
 //! coordinator says what each may read, and whose share has changed is told to join again by the answer to its heartbeat.
 
 use super::produce::NO_TRANSACTIONS;
-use super::{Answer, Conversation, Ended, Kafka, topic};
+use super::{Answer, Conversation, Ended, Kafka, topic_code};
 use crate::service::context::Context;
+use crate::service::members::{Member, Refused};
 use futures::FutureExt;
 use futures::future::join_all;
-use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Subscribed};
-use pubsub_core::group::coordinator::partition_of;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader as Whose};
-use pubsub_core::ids::{ConsumerId, GroupId};
+use pubsub_core::group::GroupError;
+use pubsub_core::group::classic::{Assignment, MemberError};
+use pubsub_core::ids::GroupId;
 use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
-use pubsub_core::kafka::groups::{self, FindCoordinator, JoinGroup, Member, Places, Positions, Subscription};
+use pubsub_core::kafka::groups::{self, FindCoordinator, JoinGroup, Places, Positions};
 use pubsub_core::kafka::{Api, Code};
-use pubsub_core::limits::GROUPS_TOPIC;
 use std::collections::BTreeMap;
 
 /// Groups of one `OffsetFetch` request that are looked up at a time.
 const LOOKUPS_MAX: usize = 32;
 
-fn member_code(error: MemberError) -> Code {
-    match error {
-        MemberError::Unknown => Code::UnknownMemberId,
-        MemberError::StaleGeneration => Code::IllegalGeneration,
-        MemberError::Rejoin => Code::RebalanceInProgress,
-        MemberError::Coordinator(error) => code_of(&error),
+pub(super) fn member_code(refused: Refused) -> Code {
+    match refused {
+        Refused::Forbidden => Code::GroupAuthorizationFailed,
+        Refused::InvalidGroup => Code::InvalidGroupId,
+        Refused::Topic(error) if error.0.status == 503 => Code::CoordinatorNotAvailable,
+        Refused::Topic(error) => topic_code(&error),
+        Refused::Member(MemberError::Unknown) => Code::UnknownMemberId,
+        Refused::Member(MemberError::StaleGeneration) => Code::IllegalGeneration,
+        Refused::Member(MemberError::Rejoin) => Code::RebalanceInProgress,
+        Refused::Member(MemberError::Coordinator(error)) => code_of(&error),
     }
+}
+
+fn outcome(result: Result<(), Refused>) -> Code {
+    result.err().map_or(Code::None, member_code)
 }
 
 fn code_of(error: &GroupError) -> Code {
@@ -60,18 +67,17 @@ impl Conversation {
             }
             Api::JoinGroup => self.join(&JoinGroup::read(request, v)?, to, v)?,
             Api::Heartbeat => {
-                let (member, generation) = self.member(&Member::read(request)?);
+                let member = member(&groups::Member::read(request)?);
                 async move {
-                    let renewed = kafka.heartbeat(&cx, member, generation).await;
-                    groups::heartbeat(&mut to, v, renewed.err().unwrap_or_default());
+                    groups::heartbeat(&mut to, v, outcome(kafka.service.heartbeat(&cx, &member).await));
                     Some(to.finish())
                 }
                 .boxed()
             }
             Api::SyncGroup => {
-                let (member, generation) = self.member(&Member::read(request)?);
+                let member = member(&groups::Member::read(request)?);
                 async move {
-                    match kafka.sync(&cx, member, generation).await {
+                    match kafka.service.assignment(&cx, &member).await.map_err(member_code) {
                         Ok(it) => groups::sync_group(&mut to, v, Code::None, &it.protocol, &assigned(&it)),
                         Err(code) => groups::sync_group(&mut to, v, code, "", &[]),
                     }
@@ -84,7 +90,7 @@ impl Conversation {
                 let (group, members): (String, Vec<String>) =
                     (group.to_owned(), members.into_iter().map(str::to_owned).collect());
                 async move {
-                    let code = kafka.leave(&cx, &group, &members).await;
+                    let code = outcome(kafka.service.leave(&cx, &group, &members).await);
                     let members: Vec<&str> = members.iter().map(String::as_str).collect();
                     groups::left(&mut to, v, code, &members);
                     Some(to.finish())
@@ -93,10 +99,9 @@ impl Conversation {
             }
             Api::OffsetCommit => {
                 let (whose, places) = groups::offset_commit(request, v)?;
-                let (group, named, generation) =
-                    (whose.group.to_owned(), whose.member.to_owned(), whose.generation);
+                let member = member(&whose);
                 async move {
-                    let kept = kafka.commit(&cx, &group, &named, generation, places).await;
+                    let kept = kafka.commit(&cx, &member, &places).await;
                     groups::committed(&mut to, v, &kept);
                     Some(to.finish())
                 }
@@ -114,29 +119,16 @@ impl Conversation {
         Ok(answer)
     }
 
-    /// Returns the member that a request names, if the client may use its group, and the generation.
-    fn member(&self, said: &Member<'_>) -> (Result<MemberId, Code>, i32) {
-        let id = member_id(said.group, said.member).ok_or(Code::UnknownMemberId);
-        (may_use(&self.cx, said.group).and(id), said.generation)
-    }
-
     fn coordinator(&self, asked: &FindCoordinator<'_>, to: &mut Writer, v: i16) {
         if asked.transactions {
             return asked.answer(to, v, Err((Code::TransactionalIdAuthorizationFailed, NO_TRANSACTIONS)));
         }
         let nodes = self.nodes();
         let group = asked.keys.first().and_then(|key| GroupId::try_from(*key).ok());
-        let leader = group.zip(self.image()).and_then(|(group, image)| {
-            let partition = usize::try_from(partition_of(&Whose::Group(group))).ok()?;
-            let name = GROUPS_TOPIC.try_into().ok()?;
-            image.topic_by_name(&name)?.1.partitions.get(partition)?.leader
-        });
+        let leader = group.and_then(|group| self.kafka.service.coordinator_of(group));
         // Any broker will do; the one that coordinates has no way to go.
-        let any = || {
-            leader
-                .and_then(|leader| nodes.get(&leader))
-                .or_else(|| nodes.get(&self.kafka.service.broker.id()))
-        };
+        let any =
+            || leader.and_then(|leader| nodes.get(&leader)).or_else(|| nodes.get(&self.kafka.service.id));
         let found = self.kafka.outside.as_ref().or_else(any);
         asked.answer(to, v, found.ok_or((Code::CoordinatorNotAvailable, "no broker is known yet")));
     }
@@ -153,57 +145,22 @@ impl Conversation {
             groups::join_group(&mut to, v, Err(Code::InconsistentGroupProtocol), "", &named);
             return Ok(super::ready(to));
         };
-        let wanted = self.wanted(asked.group, &subscription);
-        let (kafka, protocol, session_ms) = (self.kafka.clone(), protocol.to_owned(), asked.session_ms);
-        let whose = member_id(asked.group, &named);
+        let owned = |name| subscription.owned.get(name).cloned().unwrap_or_default();
+        let topics = subscription.topics.iter().map(|name| ((*name).to_owned(), owned(name))).collect();
+        let (service, cx) = (self.kafka.service.clone(), self.cx.clone());
+        let (protocol, session_ms) = (protocol.to_owned(), asked.session_ms);
+        let member = Member { group: asked.group.to_owned(), name: named, generation: -1 };
         Ok(async move {
-            let joined = match (whose, wanted) {
-                (None, _) => Err(Code::InvalidGroupId),
-                (_, Err(code)) => Err(code),
-                (Some(whose), Ok(wanted)) => kafka
-                    .service
-                    .members
-                    .join(whose, protocol.clone(), wanted, session_ms)
-                    .await
-                    .map_err(member_code),
-            };
-            groups::join_group(&mut to, v, joined, &protocol, &named);
+            let joined = service.join(&cx, &member, protocol.clone(), topics, session_ms).await;
+            groups::join_group(&mut to, v, joined.map_err(member_code), &protocol, &member.name);
             Some(to.finish())
         }
         .boxed())
     }
-
-    /// Returns the topics that somebody may read, with what is still his.
-    fn wanted(&self, group: &str, subscription: &Subscription<'_>) -> Result<Vec<Subscribed>, Code> {
-        may_use(&self.cx, group)?;
-        let image = self.image().ok_or(Code::CoordinatorNotAvailable)?;
-        let mut all = Vec::new();
-        for name in &subscription.topics {
-            may_read(&self.cx, name)?;
-            let Some((topic, entry)) = topic(&image, name) else { continue };
-            let owned = subscription.owned.get(name).cloned().unwrap_or_default();
-            all.push(Subscribed { name: entry.name.clone(), topic, owned });
-        }
-        Ok(all)
-    }
 }
 
-fn may_use(cx: &Context, group: &str) -> Result<(), Code> {
-    cx.may_use_group(group).map_err(|_| Code::GroupAuthorizationFailed)
-}
-
-fn may_read(cx: &Context, topic: &str) -> Result<(), Code> {
-    cx.may_consume(topic, None).map_err(|_| Code::TopicAuthorizationFailed)
-}
-
-/// A member that lost a topic's grant joins again, and learns of it then.
-fn may_keep(cx: &Context, assignment: &Assignment) -> Result<(), Code> {
-    let mut topics = assignment.topics.iter();
-    topics.try_for_each(|(name, _)| may_read(cx, name.as_str())).map_err(|_| Code::RebalanceInProgress)
-}
-
-fn member_id(group: &str, member: &str) -> Option<MemberId> {
-    GroupId::try_from(group).ok().zip(ConsumerId::try_from(member).ok())
+fn member(named: &groups::Member<'_>) -> Member {
+    Member { group: named.group.to_owned(), name: named.member.to_owned(), generation: named.generation }
 }
 
 /// Whose positions, and of which partitions of which topics.
@@ -220,76 +177,22 @@ fn assigned(assignment: &Assignment) -> groups::Assigned {
 }
 
 impl Kafka {
-    pub(super) async fn ask(&self, request: GroupRequest) -> Result<GroupReply, GroupError> {
-        self.service.group_once(request).await
-    }
-
-    async fn sync(
-        &self,
-        cx: &Context,
-        member: Result<MemberId, Code>,
-        generation: i32,
-    ) -> Result<Assignment, Code> {
-        let assignment = self.service.members.assignment(member?, generation).await.map_err(member_code)?;
-        may_keep(cx, &assignment).map(|()| assignment)
-    }
-
-    async fn heartbeat(
-        &self,
-        cx: &Context,
-        member: Result<MemberId, Code>,
-        generation: i32,
-    ) -> Result<(), Code> {
-        let member = member?;
-        if let Ok(assignment) = self.service.members.assignment(member.clone(), generation).await {
-            may_keep(cx, &assignment)?;
-        }
-        self.service.members.heartbeat(member, generation).await.map_err(member_code)
-    }
-
-    async fn leave(&self, cx: &Context, group: &str, members: &[String]) -> Code {
-        if let Err(code) = may_use(cx, group) {
-            return code;
-        }
-        for member in members {
-            let Some(member) = member_id(group, member) else { return Code::UnknownMemberId };
-            if let Err(error) = self.service.members.leave(member).await {
-                return member_code(error);
-            }
-        }
-        Code::None
-    }
-
-    async fn commit(
-        &self,
-        cx: &Context,
-        group: &str,
-        named: &str,
-        generation: i32,
-        places: Places<i64>,
-    ) -> Places<Code> {
-        let group =
-            may_use(cx, group).and(GroupId::try_from(group).map_err(|_| Code::UnknownTopicOrPartition));
-        let image = self.service.broker.image();
-        let (mut codes, mut offsets) = (Places::new(), Vec::new());
+    async fn commit(&self, cx: &Context, member: &Member, places: &Places<i64>) -> Places<Code> {
+        let mut offsets = Vec::new();
         for (name, partitions) in places {
-            let allowed = group.clone().and_then(|_| may_read(cx, &name));
-            let check = |(index, next): (i32, i64)| {
-                let found = || image.as_deref().and_then(|image| super::partition(image, &name, index));
-                let place = allowed.and_then(|()| found().ok_or(Code::UnknownTopicOrPartition));
-                (index, place.map(|(place, _)| offsets.push((place, next))).err().unwrap_or_default())
-            };
-            let checked = partitions.into_iter().map(check).collect();
-            codes.push((name, checked));
+            offsets
+                .extend(partitions.iter().map(|(index, next)| (name.as_str(), index.cast_unsigned(), *next)));
         }
-        let Ok(group) = group else { return codes };
-        let results =
-            self.service.members.commit(group, ConsumerId::try_from(named).ok(), generation, offsets).await;
-        let sent = codes.iter_mut().flat_map(|(_, all)| all).filter(|(_, code)| *code == Code::None);
-        for ((_, code), result) in sent.zip(results) {
-            *code = result.err().map_or(Code::None, |error| code_of(&error));
-        }
-        codes
+        let codes = match self.service.commit_all(cx, member, &offsets).await {
+            Ok(results) => results.into_iter().map(outcome).collect(),
+            Err(Refused::InvalidGroup) => vec![Code::UnknownTopicOrPartition; offsets.len()],
+            Err(refused) => vec![member_code(refused); offsets.len()],
+        };
+        let mut codes = codes.into_iter();
+        let of_topic = |(name, partitions): &(String, Vec<(i32, i64)>)| {
+            (name.clone(), partitions.iter().map(|(index, _)| *index).zip(&mut codes).collect())
+        };
+        places.iter().map(of_topic).collect()
     }
 
     async fn all_positions(&self, cx: &Context, wanted: Vec<Asked>) -> Vec<Positions> {
@@ -314,16 +217,11 @@ impl Kafka {
             let topics = wanted.iter().flatten().map(|(name, indices)| (name.clone(), failed(indices)));
             Positions { group: group.clone(), code, topics: topics.collect() }
         };
-        if let Err(code) = may_use(cx, &group) {
-            return refused(code);
-        }
-        let Ok(id) = GroupId::try_from(group.as_str()) else { return refused(Code::InvalidGroupId) };
-        let Some(image) = self.service.broker.image() else { return refused(Code::CoordinatorNotAvailable) };
-        let committed = match self.ask(GroupRequest::Describe { group: id }).await {
-            Ok(GroupReply::Described(described)) => described.committed,
-            Err(GroupError::NotFound) => Vec::new(),
-            Ok(_) => return refused(Code::CoordinatorNotAvailable),
-            Err(error) => return refused(code_of(&error)),
+        let (committed, image) = match self.service.group_state(cx, &group).await {
+            Ok((described, image)) => {
+                (described.map(|described| described.committed).unwrap_or_default(), image)
+            }
+            Err(error) => return refused(member_code(error)),
         };
         let mut known: BTreeMap<String, BTreeMap<i32, i64>> = BTreeMap::new();
         for (topic, partition, finished) in committed {
@@ -332,15 +230,19 @@ impl Kafka {
             }
         }
         let topics = match wanted {
-            None => {
-                let seen = known.into_iter().filter(|(name, _)| cx.lists_topic(name));
-                seen.map(|(name, of)| (name, of.into_iter().map(|(index, next)| (index, Ok(next))).collect()))
-                    .collect()
-            }
+            None => known
+                .into_iter()
+                .map(|(name, of)| (name, of.into_iter().map(|(index, next)| (index, Ok(next))).collect()))
+                .collect(),
             Some(wanted) => {
                 let of = |name: &str, index: i32| known.get(name).and_then(|all| all.get(&index)).copied();
                 let topic = |(name, indices): (String, Vec<i32>)| {
-                    let seen = cx.may_describe_topic(&name).map_err(|_| Code::TopicAuthorizationFailed);
+                    // A topic that does not exist has no offsets.
+                    let seen =
+                        match self.service.topic_to_describe(cx, &name).map_err(|error| topic_code(&error)) {
+                            Ok(_) | Err(Code::UnknownTopicOrPartition) => Ok(()),
+                            Err(code) => Err(code),
+                        };
                     let next = |index| (index, seen.map(|()| of(&name, index).unwrap_or(-1)));
                     let of = indices.into_iter().map(next).collect();
                     (name, of)

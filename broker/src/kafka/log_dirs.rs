@@ -13,24 +13,18 @@ impl Conversation {
         let wanted = admin::describe_log_dirs(request)?;
         let wanted: Option<BTreeMap<String, Vec<i32>>> =
             wanted.map(|all| all.into_iter().map(|(name, of)| (name.to_owned(), of)).collect());
-        let (store, cx, image) =
-            (self.kafka.service.broker.inner.store.clone(), self.cx.clone(), self.image());
+        let (service, cx) = (self.kafka.service.clone(), self.cx.clone());
         Ok(async move {
-            let sizes = store.sizes().await;
+            let sizes = service.replica_sizes(&cx).await;
             let code = if sizes.is_ok() { Code::None } else { Code::KafkaStorageError };
-            let mut topics: BTreeMap<&str, Vec<(i32, u64)>> = BTreeMap::new();
-            for (place, bytes) in sizes.unwrap_or_default() {
-                let entry = image.as_deref().and_then(|image| image.topics.get(&place.topic));
-                let (Some(entry), Ok(index)) = (entry, i32::try_from(place.partition)) else { continue };
-                let name = entry.name.as_str();
-                let asked =
-                    wanted.as_ref().is_none_or(|all| all.get(name).is_some_and(|of| of.contains(&index)));
-                if asked && !entry.name.is_internal() && cx.lists_topic(name) {
+            let mut topics: BTreeMap<String, Vec<(i32, u64)>> = BTreeMap::new();
+            for (name, partition, bytes) in sizes.unwrap_or_default() {
+                let (name, index) = (name.to_string(), partition.cast_signed());
+                if wanted.as_ref().is_none_or(|all| all.get(&name).is_some_and(|of| of.contains(&index))) {
                     topics.entry(name).or_default().push((index, bytes));
                 }
             }
-            let topics = topics.into_iter().map(|(name, of)| (name.to_owned(), of)).collect();
-            let (total_bytes, free_bytes) = (store.volume_bytes(), store.free_bytes());
+            let (topics, (total_bytes, free_bytes)) = (topics.into_iter().collect(), service.volume_bytes());
             admin::log_dirs(&mut to, v, &LogDir { code, topics, total_bytes, free_bytes });
             Some(to.finish())
         }

@@ -1,6 +1,6 @@
 //! Where brokers and leaders are.
 
-use super::{Conversation, Kafka, outside, topic};
+use super::{Conversation, Kafka, outside, topic_code};
 use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId};
 use pubsub_core::kafka::answers::{Metadata, Node, PartitionMetadata, TopicMetadata};
@@ -32,10 +32,9 @@ impl Kafka {
     }
 
     fn knows_all(&self) -> bool {
-        let known = self.service.broker.inner.endpoints.kafka();
+        let known = self.service.kafka_addresses();
         self.service
-            .broker
-            .image()
+            .current_image()
             .is_some_and(|image| image.live_brokers().all(|id| known.contains_key(&id)))
     }
 }
@@ -51,15 +50,14 @@ impl Conversation {
         let wanted = requests::metadata(request, v)?;
         let nodes = self.nodes();
         let image = self.image();
-        let controller = image.as_ref().and(self.kafka.service.broker.status().controller);
+        let controller = image.as_ref().and(self.kafka.service.controller());
         let topics = match (&image, wanted) {
             (None, _) => Vec::new(),
-            (Some(image), None) => {
-                let seen = image.topics.iter().filter(|(_, entry)| {
-                    !entry.name.is_internal() && self.cx.lists_topic(entry.name.as_str())
-                });
-                seen.map(|(id, entry)| described(image, &nodes, *id, entry)).collect()
-            }
+            (Some(image), None) => self
+                .cx
+                .listed_topics(image, false)
+                .map(|(id, entry)| described(image, &nodes, id, entry))
+                .collect(),
             (Some(image), Some(names)) => {
                 names.into_iter().map(|name| self.named(image, &nodes, name)).collect()
             }
@@ -79,7 +77,7 @@ impl Conversation {
 
     /// Returns the brokers whose address for Kafka's clients is known.
     pub(super) fn nodes(&self) -> BTreeMap<BrokerId, Node> {
-        let known = self.kafka.service.broker.inner.endpoints.kafka();
+        let known = self.kafka.service.kafka_addresses();
         known
             .into_iter()
             .filter_map(|(id, address)| Some((id, outside::parse_node(number(id), &address)?)))
@@ -94,12 +92,9 @@ impl Conversation {
             internal: false,
             partitions: Vec::new(),
         };
-        if self.cx.may_describe_topic(name).is_err() {
-            return missing(Code::TopicAuthorizationFailed);
-        }
-        match topic(image, name) {
-            Some((id, entry)) => described(image, nodes, id, entry),
-            None => missing(Code::UnknownTopicOrPartition),
+        match self.kafka.service.topic_to_describe(&self.cx, name) {
+            Ok(topic) => described(image, nodes, topic.id, &topic.entry),
+            Err(error) => missing(topic_code(&error)),
         }
     }
 }

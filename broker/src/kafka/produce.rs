@@ -1,9 +1,12 @@
 //! Records of Kafka's clients. What comes first is appended first, also while earlier records wait for their acknowledgement.
 
 use super::outside::is_early;
-use super::{Answer, Conversation, Ended, Kafka, millis, partition, ready, topic};
+use super::{Answer, Conversation, Ended, Kafka, millis, ready, topic_code};
+use crate::service::error::ServiceError;
+use crate::service::publish::Appending;
+use crate::service::topics::Topic;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::kafka::answers::{self, Produced};
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -11,6 +14,7 @@ use pubsub_core::kafka::{Code, requests};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::partition::{Acks, AppendError, Appended};
 use pubsub_core::record::{Batch, KAFKA_LEVEL, KafkaBatchError, LARGE_KAFKA_LEVEL, Producer};
+use pubsub_core::wire::error::ErrorCode;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -35,14 +39,19 @@ impl Producing {
     }
 }
 
-/// A batch on its way.
-enum Way {
-    Refused(Produced),
-    Handed(BoxFuture<'static, Result<Appended, AppendError>>),
-}
+/// A batch on its way, or why it was refused.
+type Way = Result<Appending, Produced>;
 
 fn refused(code: Code, why: impl Into<String>) -> Produced {
     Produced { code, why: Some(why.into()), base_offset: None }
+}
+
+fn unknown(name: &str, index: i32) -> Produced {
+    refused(Code::UnknownTopicOrPartition, format!("there is no partition {name}/{index}"))
+}
+
+fn failed(error: &ServiceError) -> Produced {
+    refused(topic_code(error), error.0.detail.to_string())
 }
 
 /// Gives an idempotent producer its id.
@@ -74,10 +83,8 @@ impl Conversation {
             let mut begun = Vec::with_capacity(partitions.len());
             for (index, records) in partitions {
                 let way = match (asked.transactional_id, acks) {
-                    (Some(_), _) => Way::Refused(refused(Code::InvalidRequest, NO_TRANSACTIONS)),
-                    (None, None) => {
-                        Way::Refused(refused(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1"))
-                    }
+                    (Some(_), _) => Err(refused(Code::InvalidRequest, NO_TRANSACTIONS)),
+                    (None, None) => Err(refused(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1")),
                     (None, Some(acks)) => self.hand_over(name, index, records, acks, timeout).await,
                 };
                 begun.push((index, way));
@@ -112,38 +119,38 @@ impl Conversation {
         acks: Acks,
         timeout: Duration,
     ) -> Way {
-        let (place, batch) = match self.checked(name, index, records).await {
-            Ok(checked) => checked,
-            Err(refused) => return Way::Refused(refused),
+        let service = self.kafka.service.clone();
+        let topic = service.topic_to_publish(&self.cx, name).map_err(|error| match error.code() {
+            ErrorCode::TopicNotFound => unknown(name, index),
+            _ => failed(&error),
+        })?;
+        let place = u32::try_from(index).ok().and_then(|index| topic.partition(index).ok());
+        let place = place.ok_or_else(|| unknown(name, index))?;
+        let batch = self.checked(&topic, place, records).await?;
+        let (producer, to) = (batch.producer(), (&topic, place));
+        let begun = match self.kafka.outside {
+            None => service.begin_append(&self.cx, to, batch, acks, timeout).await,
+            Some(_) => service
+                .append_once(&self.cx, to, batch, acks, timeout)
+                .map(|append| self.append_in_line(place, producer, append)),
         };
-        if self.kafka.outside.is_some() {
-            return Way::Handed(self.append_in_line(place, batch, acks, timeout).boxed());
-        }
-        let broker = &self.kafka.service.broker;
-        Way::Handed(broker.begin_append(place, batch, acks, Default::default(), timeout).await.boxed())
+        begun.map_err(|error| failed(&error))
     }
 
     async fn checked(
         &mut self,
-        name: &str,
-        index: i32,
+        topic: &Topic,
+        place: TopicPartition,
         records: &[u8],
-    ) -> Result<(TopicPartition, Batch), Produced> {
-        self.cx
-            .may_publish(name)
-            .map_err(|denied| refused(Code::TopicAuthorizationFailed, denied.0.detail.to_string()))?;
-        let image = self.image().ok_or_else(|| refused(Code::NotLeaderOrFollower, "not ready yet"))?;
-        let unknown =
-            || refused(Code::UnknownTopicOrPartition, format!("there is no partition {name}/{index}"));
-        let (place, _) = partition(&image, name, index).ok_or_else(unknown)?;
-        let most = topic(&image, name).and_then(|(_, entry)| entry.config.max_record_bytes);
+    ) -> Result<Batch, Produced> {
+        let most = topic.entry.config.max_record_bytes;
         let most = most.map_or(RECORD_BYTES_MAX, |most| usize::try_from(most).unwrap_or(usize::MAX));
         let producer = Producer::of_kafka(records);
         if is_early(self.producing.too_large.get(&place).copied(), producer) {
             let why = "the producer's first batch was rejected as too large: resend its records before any later batch";
             return Err(refused(Code::OutOfOrderSequenceNumber, why));
         }
-        let batch = self.kafka.storable(name, records, most).await;
+        let batch = self.kafka.storable(topic.name.as_str(), records, most).await;
         if let Some(first) = producer.filter(|producer| producer.first_sequence == 0) {
             match &batch {
                 Err(refusal) if refusal.code == Code::MessageTooLarge => {
@@ -152,7 +159,7 @@ impl Conversation {
                 _ => self.producing.too_large.remove(&place),
             };
         }
-        Ok((place, batch?))
+        batch
     }
 }
 
@@ -185,7 +192,7 @@ impl Kafka {
             );
             return Err(refused(Code::MessageTooLarge, why));
         }
-        if self.service.broker.reaches(KAFKA_LEVEL) {
+        if self.service.reaches(KAFKA_LEVEL) {
             return Ok(sent);
         }
         // Until every broker can read them as they came.
@@ -195,8 +202,8 @@ impl Kafka {
 
 async fn outcome(way: Way) -> Produced {
     let pending = match way {
-        Way::Refused(produced) => return produced,
-        Way::Handed(pending) => pending,
+        Err(produced) => return produced,
+        Ok(pending) => pending,
     };
     match pending.await {
         Ok(Appended { base_offset, .. }) => {

@@ -2,7 +2,7 @@
 
 use crate::cluster::broker::Broker;
 use crate::cluster::groups::look::found_here;
-use crate::compat::tunnel::PassedOn;
+use crate::compat::{self, tunnel::PassedOn};
 use crate::net::connection::Connection;
 use crate::net::tls::Socket;
 use crate::peer::link::{Groups, make_room, write};
@@ -132,8 +132,13 @@ impl Accepted {
         let answer = match kind {
             Kind::Ping => Vec::new(),
             Kind::Replicate => {
-                let reply =
-                    self.service.broker.inner.replicas.replicate(self.from, replicate::decode(body)?).await;
+                let reply = self
+                    .service
+                    .cluster_layer()
+                    .inner
+                    .replicas
+                    .replicate(self.from, replicate::decode(body)?)
+                    .await;
                 serde_json::to_vec(&reply.context("this broker is stopping")?)?
             }
             Kind::Append if self.ending.closing.is_cancelled() => {
@@ -142,33 +147,36 @@ impl Accepted {
             Kind::Append if refused => serde_json::to_vec(&Err::<Appended, _>(AppendError::Overloaded))?,
             Kind::Append => {
                 let _at_work = self.ending.at_work.token();
-                serde_json::to_vec(&append(&self.service.broker, AppendRequest::decode(body)?).await)?
+                serde_json::to_vec(&append(self.service.cluster_layer(), AppendRequest::decode(body)?).await)?
             }
             Kind::Group if refused => serde_json::to_vec(&Err::<GroupReply, _>(GroupError::Unavailable))?,
             Kind::Group => {
                 let _at_work = self.ending.at_work.token();
                 let request: GroupRequest = serde_json::from_slice(&body)?;
-                serde_json::to_vec(&self.service.broker.inner.groups.here(request).await)?
+                serde_json::to_vec(&self.service.cluster_layer().inner.groups.here(request).await)?
             }
             Kind::Ends => {
                 let partitions: Vec<TopicPartition> = serde_json::from_slice(&body)?;
-                serde_json::to_vec(&self.service.broker.inner.ends.led_here(&partitions))?
+                serde_json::to_vec(&self.service.cluster_layer().inner.ends.led_here(&partitions))?
             }
             Kind::Look if refused => serde_json::to_vec(&None::<Found>)?,
             Kind::Look => {
-                let (look, inner) = (serde_json::from_slice(&body)?, &self.service.broker.inner);
+                let (look, inner) = (serde_json::from_slice(&body)?, &self.service.cluster_layer().inner);
                 serde_json::to_vec(
-                    &found_here(&inner.replicas, &inner.store, self.service.broker.image(), &look).await,
+                    &found_here(&inner.replicas, &inner.store, self.service.cluster_layer().image(), &look)
+                        .await,
                 )?
             }
             Kind::Delayed if refused => serde_json::to_vec(&None::<usize>)?,
             Kind::Delayed => {
                 let (led, topic) = serde_json::from_slice(&body)?;
-                serde_json::to_vec(&self.service.broker.inner.delayed.waiting_for(led, topic).await)?
+                serde_json::to_vec(&self.service.cluster_layer().inner.delayed.waiting_for(led, topic).await)?
             }
             // Whoever can't read the answer looks for the leader again.
             Kind::Kafka if refused => Vec::new(),
-            Kind::Kafka => self.service.answer_kafka(serde_json::from_slice(&body)?).await,
+            Kind::Kafka => {
+                Box::pin(compat::fetch::serve(&self.service, serde_json::from_slice(&body)?)).await
+            }
             Kind::Rpc => {
                 let _at_work = self.ending.at_work.token();
                 let (request, body) = read_head(body).context("a malformed request")?;

@@ -221,7 +221,7 @@ impl Service {
     ///
     /// # Errors
     /// `OUTCOME_UNKNOWN` if it does not arrive in time.
-    pub(crate) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
+    pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
         let detail = "the change is committed, but has not reached this broker yet";
         self.caught_up(at).await.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
     }

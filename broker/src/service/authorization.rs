@@ -4,13 +4,62 @@
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use pubsub_core::access::{Action, What};
-use pubsub_core::control::image::Image;
+use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::GroupDescription;
 use pubsub_core::ids::{GroupId, TopicId};
 
+/// What a kind of request requires, as far as its names show.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requires {
+    /// A valid token. The operation checks the rest.
+    Token,
+    Publish,
+    /// Reading the topic, and using the group if there is one.
+    Consume,
+    ManageTopic,
+    Import,
+    ImportProgress,
+    /// Any permission on the topic.
+    DescribeTopic,
+    UseGroup,
+    ManageGroup,
+    Monitor,
+    Administrator,
+}
+
 impl Context {
+    /// Refuses a request that its operation would refuse, so that its body need not be read. It replaces no operation's own check.
+    ///
+    /// # Errors
+    /// 401, 403 or 503.
+    pub(crate) fn screen(
+        &self,
+        requires: Requires,
+        topic: Option<&str>,
+        group: Option<&str>,
+    ) -> ServiceResult<()> {
+        // The operation refuses a request that names no topic.
+        let on_topic = |may: fn(&Self, &str) -> ServiceResult<()>| {
+            topic.map_or_else(|| self.is_authenticated(), |topic| may(self, topic))
+        };
+        match requires {
+            Requires::Token => self.is_authenticated(),
+            Requires::Publish => on_topic(Self::may_publish),
+            Requires::Consume => on_topic(|cx, topic| cx.may_consume(topic, None))
+                .and_then(|()| group.map_or(Ok(()), |group| self.may_use_group(group))),
+            Requires::ManageTopic => on_topic(Self::may_manage_topic),
+            Requires::Import => on_topic(Self::may_import),
+            Requires::ImportProgress => on_topic(Self::may_import_progress),
+            Requires::DescribeTopic => on_topic(Self::may_describe_topic),
+            Requires::UseGroup => self.may_use_group(group.unwrap_or_default()),
+            Requires::ManageGroup => self.may_manage_group(group.unwrap_or_default()),
+            Requires::Monitor => self.may_monitor(),
+            Requires::Administrator => self.may_administer(),
+        }
+    }
+
     /// Requires `read` on a topic, and on the group if there is one. A request that waits calls this before each delivery.
-    pub(crate) fn may_consume(&self, topic: &str, group: Option<&GroupId>) -> ServiceResult<()> {
+    pub(super) fn may_consume(&self, topic: &str, group: Option<&GroupId>) -> ServiceResult<()> {
         self.require(Action::Read, What::Topic(topic))?;
         group.map_or(Ok(()), |group| self.require(Action::Read, What::Group(group.as_str())))
     }
@@ -25,54 +74,66 @@ impl Context {
         Ok(self.principal.is_known()?)
     }
 
-    pub(crate) fn may_publish(&self, topic: &str) -> ServiceResult<()> {
+    pub(super) fn may_publish(&self, topic: &str) -> ServiceResult<()> {
         self.require(Action::Publish, What::Topic(topic))
     }
 
     /// Requires any permission on a topic.
-    pub(crate) fn may_describe_topic(&self, topic: &str) -> ServiceResult<()> {
+    pub(super) fn may_describe_topic(&self, topic: &str) -> ServiceResult<()> {
         Ok(self.principal.may_see(topic)?)
     }
 
-    pub(crate) fn may_manage_topic(&self, topic: &str) -> ServiceResult<()> {
+    pub(super) fn may_manage_topic(&self, topic: &str) -> ServiceResult<()> {
         self.require(Action::Manage, What::Topic(topic))
     }
 
     /// Requires `manage` as well as `publish`, because imports bypass the limits of a publish.
-    pub(crate) fn may_import(&self, topic: &str) -> ServiceResult<()> {
+    pub(super) fn may_import(&self, topic: &str) -> ServiceResult<()> {
         self.may_manage_topic(topic).and_then(|()| self.may_publish(topic))
     }
 
     /// Requires the permissions to import, and to commit offsets in the topic.
-    pub(crate) fn may_import_progress(&self, topic: &str) -> ServiceResult<()> {
+    pub(super) fn may_import_progress(&self, topic: &str) -> ServiceResult<()> {
         self.may_import(topic).and_then(|()| self.may_consume(topic, None))
     }
 
     /// Requires the permission to join or describe a group.
-    pub(crate) fn may_use_group(&self, group: &str) -> ServiceResult<()> {
+    pub(super) fn may_use_group(&self, group: &str) -> ServiceResult<()> {
         self.require(Action::Read, What::Group(group))
     }
 
-    pub(crate) fn may_manage_group(&self, group: &str) -> ServiceResult<()> {
+    pub(super) fn may_manage_group(&self, group: &str) -> ServiceResult<()> {
         self.require(Action::Manage, What::Group(group))
     }
 
     /// Requires the permission to see metrics, health and events, which name every topic.
-    pub(crate) fn may_monitor(&self) -> ServiceResult<()> {
+    pub(super) fn may_monitor(&self) -> ServiceResult<()> {
         self.require(Action::Read, What::AllTopics)
     }
 
-    pub(crate) fn may_administer(&self) -> ServiceResult<()> {
+    pub(super) fn may_administer(&self) -> ServiceResult<()> {
         self.require(Action::Manage, What::Cluster)
     }
 
+    /// Returns the topics of an image that belong in the caller's lists.
+    pub(crate) fn listed_topics<'a>(
+        &self,
+        image: &'a Image,
+        internal: bool,
+    ) -> impl Iterator<Item = (TopicId, &'a TopicEntry)> {
+        let all = image.topics.iter().map(|(id, entry)| (*id, &**entry));
+        all.filter(move |(_, entry)| {
+            (internal || !entry.name.is_internal()) && self.lists_topic(entry.name.as_str())
+        })
+    }
+
     /// Returns whether a topic belongs in the caller's lists.
-    pub(crate) fn lists_topic(&self, topic: &str) -> bool {
+    pub(super) fn lists_topic(&self, topic: &str) -> bool {
         self.principal.sees(topic)
     }
 
     /// Returns whether a group belongs in the caller's lists.
-    pub(crate) fn lists_group(&self, group: &str) -> bool {
+    pub(super) fn lists_group(&self, group: &str) -> bool {
         self.principal.may_see_group(group)
     }
 

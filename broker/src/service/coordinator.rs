@@ -48,14 +48,14 @@ impl Service {
     ///
     /// # Errors
     /// What the coordinator says; a refusal that follows a try of unknown outcome says that it is ambiguous.
-    pub(crate) async fn group(&self, mut request: GroupRequest, until: Instant) -> ServiceResult<GroupReply> {
+    pub(super) async fn group(&self, mut request: GroupRequest, until: Instant) -> ServiceResult<GroupReply> {
         let mut perhaps_done = false;
         loop {
             let asked = tokio::time::timeout_at(until, self.broker.group(request.clone(), until)).await;
             let error = match asked {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(error)) => error,
-                Err(_) if !changes(&request) => {
+                Err(_) if !request.is_write() => {
                     return Err(unavailable("the group's coordinator did not respond in time"));
                 }
                 Err(_) => GroupError::Unknown,
@@ -83,23 +83,6 @@ fn told(error: &GroupError, perhaps_done: bool) -> ServiceError {
     if perhaps_done { told.perhaps_done() } else { told }
 }
 
-/// Whether a request changes what is stored, so that no answer means "perhaps".
-fn changes(request: &GroupRequest) -> bool {
-    match request {
-        GroupRequest::Commit { .. }
-        | GroupRequest::Delete { .. }
-        | GroupRequest::Leave { .. }
-        | GroupRequest::Configure { .. }
-        | GroupRequest::Import { .. }
-        | GroupRequest::Reset { .. } => true,
-        // What workers say may be said again.
-        GroupRequest::Join { .. }
-        | GroupRequest::Describe { .. }
-        | GroupRequest::List
-        | GroupRequest::Work(_) => false,
-    }
-}
-
 /// Returns the deadline of a request to a coordinator.
 pub(super) fn patience() -> Instant {
     Instant::now() + Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT)
@@ -107,7 +90,7 @@ pub(super) fn patience() -> Instant {
 
 impl Service {
     /// Asks a coordinator without retries, for clients that retry by themselves.
-    pub(crate) async fn group_once(&self, request: GroupRequest) -> Result<GroupReply, GroupError> {
+    pub(super) async fn group_once(&self, request: GroupRequest) -> Result<GroupReply, GroupError> {
         crate::cluster::groups::members::ask(&self.broker, request).await
     }
 

@@ -3,13 +3,46 @@
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, topic_not_found};
+use crate::service::topics::Topic;
+use pubsub_core::access::Grants;
 use pubsub_core::control::image::{BrokerEntry, BrokerState, Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
 use pubsub_core::partition::Role;
-use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding, PartitionDescription, TopicDescription};
+use pubsub_core::wire::admin::{
+    BrokerDescription, BrokerStanding, ControllerDescription, PartitionDescription, TopicDescription,
+};
 use std::collections::BTreeMap;
 
 impl Service {
+    /// Returns a topic on which the caller has any permission.
+    ///
+    /// # Errors
+    /// 403 or 404.
+    pub(crate) async fn visible_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
+        cx.may_describe_topic(name)?;
+        self.topic(cx, name).await
+    }
+
+    /// Returns the grants, to an administrator.
+    ///
+    /// # Errors
+    /// 401 or 403.
+    pub(crate) async fn grants(&self, cx: &Context) -> ServiceResult<Grants> {
+        cx.may_administer()?;
+        Ok(self.image().await?.grants.as_ref().clone())
+    }
+
+    pub(crate) fn describe_controller(&self) -> ControllerDescription {
+        let status = self.broker.status();
+        ControllerDescription {
+            broker_id: self.id,
+            this_broker_is_leader: status.leading,
+            controller_id: status.controller,
+            leader_id: status.controller,
+            controller_epoch: status.epoch,
+        }
+    }
+
     /// Describes a topic. With `ends`, it also asks for the offsets of partitions that this broker does not hold.
     ///
     /// # Errors
@@ -20,8 +53,7 @@ impl Service {
         name: &str,
         ends: bool,
     ) -> ServiceResult<TopicDescription> {
-        cx.principal.may_see(name)?;
-        let topic = self.topic(cx, name).await?;
+        let topic = self.visible_topic(cx, name).await?;
         let image = self.image().await?;
         let entry = image.topics.get(&topic.id).ok_or_else(|| topic_not_found(name))?;
         let mut described = describe(self, &image, topic.id, entry);

@@ -1,50 +1,61 @@
-//! Committed records, read here or from replicas that are alive: of one partition, or of several for one who may read them.
+//! Reading committed records, for all protocols: who reads what, and which replicas may serve it.
 
+mod replica;
 pub(crate) mod rotation;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable, unreadable};
+use crate::service::error::{ServiceError, ServiceResult, unavailable};
 use crate::service::page::Page;
 use crate::service::topics::Topic;
 use bytes::Bytes;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::group::Reader;
-use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset, TopicName, TopicPartition};
-use pubsub_core::partition::Role;
-use pubsub_core::peer::{Fetch, PageHead, Request};
+use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
+use pubsub_core::peer::{Fetch, FetchedPartition, PageHead, Request};
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::moment::time_meant;
 use std::time::Duration;
-use tokio::time::Instant;
 
-/// Longest wait before it is looked anew who can serve: bounds what a hung replica costs.
-const SLICE: Duration = Duration::from_millis(2_000);
 /// How long a reader looks for a replica that serves it.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(1_000);
 /// What the network may add to another broker's wait.
 const NETWORK_GRACE: Duration = Duration::from_millis(1_000);
 /// The same for records from a replica that has just responded: they may queue behind megabytes for other readers.
 const TRANSFER_GRACE: Duration = Duration::from_millis(3_000);
-/// A wait shorter than this is over: asking another broker again would take as long.
-const ALMOST: Duration = Duration::from_millis(20);
-/// Pause before replicas are tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// An offset so many records past the end is no place that a reader waits for, but a slip.
 const BEYOND: Offset = 1_000_000;
+
+/// The results of a [`Fetch`], each with the index of its partition.
+type Fetched = Vec<(usize, ServiceResult<Page>)>;
 
 /// Where one partition is read from next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     /// The partition.
-    pub(crate) partition: u32,
+    pub(crate) at: TopicPartition,
     /// The first record wanted.
     pub(crate) from: Offset,
     /// What the reader has finished (−1: none).
     pub(crate) committed: i64,
+    /// About so many bytes of this partition, but one batch at least.
+    pub(crate) bytes_max: usize,
+    /// The epoch that an exact reader expects; in any other it gets watermarks only.
+    pub(crate) leader_epoch: Option<LeaderEpoch>,
+}
+
+impl Cursor {
+    pub(crate) fn new(at: TopicPartition, from: Offset) -> Self {
+        Self { at, from, committed: -1, bytes_max: usize::MAX, leader_epoch: None }
+    }
+
+    /// Returns whether the log has this offset, or gets it next.
+    pub(crate) fn is_in_log(&self, page: &Page) -> bool {
+        (page.log_start..=page.log_end).contains(&self.from)
+    }
 }
 
 /// How pages are to be read for one request.
@@ -52,8 +63,8 @@ pub(crate) struct Cursor {
 pub(crate) struct Reading<'a> {
     /// The broker.
     pub(crate) service: &'a Service,
-    /// What is read.
-    pub(crate) topic: &'a Topic,
+    /// The topics of the cursors.
+    pub(crate) topics: &'a [Topic],
     /// Serve from there, if it is a live replica.
     pub(crate) prefer: Option<BrokerId>,
     /// Spreads readers over replicas, the same reader to the same one.
@@ -66,9 +77,11 @@ pub(crate) struct Reading<'a> {
     pub(crate) newest: bool,
     /// Whether only the replica here may serve.
     pub(crate) only_here: bool,
+    /// See [`Fetch::exact`]. The partitions are read in the order given.
+    pub(crate) exact: bool,
     /// Most records of all pages together.
     pub(crate) records_max: u32,
-    /// About so many bytes of all pages together, but one batch at least. With 0, only the watermarks are returned.
+    /// About so many bytes of all pages together, but one batch at least.
     pub(crate) bytes_max: usize,
     /// Whether the reader gets the batches themselves, so that nothing of them is left for its next request.
     pub(crate) whole_batches: bool,
@@ -80,203 +93,94 @@ impl<'a> Reading<'a> {
     /// Reads one record of any replica, and the newest there are.
     pub(crate) fn of(service: &'a Service, topic: &'a Topic, cx: &'a Context) -> Self {
         Self {
+            topics: std::slice::from_ref(topic),
+            newest: true,
+            exact: false,
+            records_max: 1,
+            whole_batches: false,
+            patience: PATIENCE,
+            ..Self::exact(service, &[], cx)
+        }
+    }
+
+    /// Reads one stored batch, for a reader that retries by itself.
+    pub(crate) fn exact(service: &'a Service, topics: &'a [Topic], cx: &'a Context) -> Self {
+        Self {
             service,
-            topic,
+            topics,
             prefer: None,
             sticky: 0,
             cx,
             group: None,
-            newest: true,
+            newest: false,
             only_here: false,
-            records_max: 1,
+            exact: true,
+            records_max: u32::MAX,
             bytes_max: 1,
-            whole_batches: false,
-            patience: PATIENCE,
+            whole_batches: true,
+            patience: Duration::ZERO,
         }
     }
 
-    /// Returns a page: at once if anything is readable, else when something is, or an empty one at `until` or when this
-    /// broker stops: its reader then goes on elsewhere.
-    ///
-    /// # Errors
-    /// 503 if no replica serves it, after a moment of trying; 404 if the topic is gone.
-    ///
-    /// # Cancel safety
-    /// Safe: nothing is changed.
-    pub(crate) async fn page(&self, cursor: Cursor, until: Instant) -> ServiceResult<Page> {
-        let page = self.find_page(cursor, until).await?;
-        self.authorize().map(|()| page)
-    }
-
-    /// Checks that the caller may still read.
-    ///
-    /// # Errors
-    /// 401 or 403.
-    pub(crate) fn authorize(&self) -> ServiceResult<()> {
-        self.cx.may_consume(self.topic.name.as_str(), self.group)
-    }
-
-    async fn find_page(&self, cursor: Cursor, until: Instant) -> ServiceResult<Page> {
-        let tp = TopicPartition { topic: self.topic.id, partition: cursor.partition };
-        let give_up = until.max(Instant::now() + self.patience);
-        let mut newest = self.newest;
-        loop {
-            self.authorize()?;
-            let image = self.service.image().await?;
-            let entry = image.partition(tp).ok_or_else(|| topic_not_found(self.topic.name.as_str()))?;
-            let slice = until.min(Instant::now() + SLICE);
-            let mut refused = nobody(cursor.partition);
-            let mut empty = None;
-            for replica in self.candidates(&image, entry) {
-                let tried = if replica == self.service.id {
-                    self.page_here(tp, cursor, slice, newest).await
-                } else {
-                    self.page_there(replica, cursor, slice, newest).await.map(Some)
-                };
-                match tried {
-                    Ok(Some(page)) if self.bytes_max == 0 && page.from < page.high_watermark => {
-                        return Ok(page);
-                    }
-                    Ok(Some(page)) if page.is_empty() => {
-                        empty = Some(page);
-                        break;
-                    }
-                    Ok(Some(page)) => return Ok(page),
-                    Ok(None) => {}
-                    // If no other replica serves, the corruption is what the consumer must hear.
-                    Err(_) if refused.code() == ErrorCode::CorruptRecord => {}
-                    Err(error) => refused = error,
-                }
-            }
-            // Once is enough: who waits is told of everything later.
-            newest &= empty.is_none();
-            let now = Instant::now();
-            match empty {
-                Some(page)
-                    if now + ALMOST >= until
-                        || self.service.broker.is_stopping()
-                        || is_beyond(page.from, page.log_end) =>
-                {
-                    return Ok(page);
-                }
-                Some(_) => {}
-                None if now + RETRY_PAUSE >= give_up => return Err(refused),
-                None => {
-                    self.service.image_where(now + RETRY_PAUSE, |found| found.at > image.at).await;
-                }
-            }
-        }
-    }
-
-    /// Returns who may serve, the best first: the preferred one, this broker, the others by turns of readers.
-    fn candidates(&self, image: &Image, entry: &PartitionEntry) -> Vec<BrokerId> {
+    /// Returns who may serve a cursor, the best first. `last` is the replica that served it before.
+    fn candidates(
+        &self,
+        image: &Image,
+        entry: &PartitionEntry,
+        cursor: Cursor,
+        last: Option<BrokerId>,
+    ) -> Vec<BrokerId> {
         let me = self.service.id;
         if self.only_here {
-            return vec![me];
-        }
-        candidates(image, entry, me, self.prefer, self.sticky)
-    }
-
-    /// Reads from this broker's own replica; `None` if it holds none that may serve.
-    async fn page_here(
-        &self,
-        tp: TopicPartition,
-        cursor: Cursor,
-        until: Instant,
-        mut newest: bool,
-    ) -> ServiceResult<Option<Page>> {
-        let Some(mut view) = self.service.broker.view(tp) else { return Ok(None) };
-        loop {
-            let mut page = {
-                let seen = view.borrow_and_update();
-                if seen.role == Role::Offline {
-                    return Ok(None);
-                }
-                Page {
-                    partition: tp.partition,
-                    from: cursor.from.max(seen.log_start),
-                    batches: vec![],
-                    high_watermark: seen.high_watermark,
-                    log_end: seen.log_end,
-                    leader_epoch: seen.leader_epoch,
-                    replica: self.service.id,
-                }
-            };
-            let mut read_end = page.from.saturating_add(u64::from(self.records_max));
-            if page.high_watermark > page.from && self.bytes_max > 0 {
-                // Offsets count records, so that no more batches are read than an answer can hold.
-                let mut end = page.from.saturating_add(u64::from(self.records_max)).min(page.high_watermark);
-                let read = self.service.broker.read(tp, page.from, end, self.bytes_max).await;
-                page.batches = read.map_err(|error| unreadable(&error))?;
-                if page.is_empty() && end < page.high_watermark {
-                    // Compaction took them: the next record may be far.
-                    let read = self.service.broker.read(tp, end, page.high_watermark, 1).await;
-                    page.batches = read.map_err(|error| unreadable(&error))?;
-                    page.from = page.batches.first().map_or(page.high_watermark, Batch::base_offset);
-                    end = page.high_watermark;
-                }
-                read_end = page.batches.last().map_or(page.from, |batch| batch.end_offset().min(end));
-            }
-            if std::mem::take(&mut newest) && read_end >= page.high_watermark {
-                self.service.broker.ends().catch_up(tp).await;
-                if view.borrow().high_watermark > page.high_watermark {
-                    continue;
-                }
-            }
-            if page.high_watermark > page.from {
-                let held = page.batches.iter().map(|batch| u64::from(batch.count())).sum();
-                self.service.broker.count_read(read_end.saturating_sub(page.from).min(held));
-                return Ok(Some(page));
-            }
-            // Timers are late by a millisecond, which is much for a reader that does not wait.
-            if until <= Instant::now() || is_beyond(page.from, page.log_end) {
-                return Ok(Some(page));
-            }
-            tokio::select! {
-                // A broker that stops gives its replicas up, which must not look like a failure to whoever waits here.
-                biased;
-                () = self.service.broker.stopping() => return Ok(Some(page)),
-                changed = view.changed() => if changed.is_err() { return Ok(None) },
-                () = tokio::time::sleep_until(until) => return Ok(Some(page)),
-            }
+            vec![me]
+        } else if self.exact {
+            let here = self.service.has_committed(cursor.at, cursor.from).then_some(me);
+            last.into_iter().chain(here).chain(entry.leader).collect()
+        } else {
+            candidates(image, entry, me, last.or(self.prefer), self.sticky)
         }
     }
+}
 
-    /// Reads from another broker's replica.
-    async fn page_there(
-        &self,
-        replica: BrokerId,
-        cursor: Cursor,
-        until: Instant,
-        newest: bool,
-    ) -> ServiceResult<Page> {
-        let wait = until.saturating_duration_since(Instant::now());
-        let fetch = Fetch {
-            partition: TopicPartition { topic: self.topic.id, partition: cursor.partition },
-            from: cursor.from,
-            records_max: self.records_max,
-            bytes_max: self.bytes_max,
-            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
-            newest,
+impl Service {
+    /// Reads from one broker's replicas. `has_responded` says that it did so a moment ago.
+    async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, has_responded: bool) -> Fetched {
+        if replica == self.id {
+            return self.fetch_here(&fetch).await;
+        }
+        let grace = if has_responded && fetch.bytes_max > 0 { TRANSFER_GRACE } else { NETWORK_GRACE };
+        let timeout = Duration::from_millis(fetch.wait_ms) + grace;
+        let partitions: Vec<u32> = fetch.partitions.iter().map(|wanted| wanted.partition.partition).collect();
+        let response = self.ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), timeout).await;
+        let decoded = response.and_then(|(heads, body)| {
+            decode_fetched(replica, &partitions, heads, body)
+                .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))
+        });
+        decoded
+            .unwrap_or_else(|error| (0..partitions.len()).map(|index| (index, Err(error.clone()))).collect())
+    }
+}
+
+/// Returns the pages of another broker's response; `None` if it is malformed.
+fn decode_fetched(
+    replica: BrokerId,
+    partitions: &[u32],
+    heads: Vec<FetchedPartition>,
+    mut body: Bytes,
+) -> Option<Fetched> {
+    let decode = |(index, head): FetchedPartition| {
+        let partition = *partitions.get(index)?;
+        let PageHead { from, log_start, high_watermark, log_end, leader_epoch, bytes } = match head {
+            Ok(head) => head,
+            Err(problem) => return Some((index, Err(ServiceError(problem)))),
         };
-        let grace =
-            if self.bytes_max > 0 && self.prefer == Some(replica) { TRANSFER_GRACE } else { NETWORK_GRACE };
-        let response =
-            self.service.ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), wait + grace).await;
-        let (PageHead { from, high_watermark, log_end, leader_epoch }, body) = response?;
-        // A broker of 0.2.0 sends a batch although none is wanted.
-        let batches = split_batches(if self.bytes_max == 0 { Bytes::new() } else { body })
-            .ok_or_else(|| unavailable(format!("broker {replica} returned a malformed page")))?;
-        Ok(Page {
-            partition: cursor.partition,
-            from,
-            batches,
-            high_watermark,
-            log_end,
-            leader_epoch,
-            replica,
-        })
-    }
+        let batches = split_batches((bytes <= body.len()).then(|| body.split_to(bytes))?)?;
+        Some((
+            index,
+            Ok(Page { partition, from, batches, log_start, high_watermark, log_end, leader_epoch, replica }),
+        ))
+    };
+    heads.into_iter().map(decode).collect()
 }
 
 /// Returns what spreads readers over replicas.
@@ -289,7 +193,7 @@ pub(crate) fn sticky(reader: &Reader, consumer: Option<&ConsumerId>) -> u32 {
     partition_of_key(name.as_bytes(), u32::MAX)
 }
 
-/// See [`Reading::candidates`].
+/// Returns the replicas that may serve a reader: the preferred one, this broker, then the others by turns of readers.
 pub(crate) fn candidates(
     image: &Image,
     entry: &PartitionEntry,

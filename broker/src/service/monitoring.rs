@@ -3,12 +3,19 @@
 use crate::cluster::broker::Broker;
 use crate::metrics::{CauseLabel, GroupLabel, StateLabel};
 use crate::service::Service;
-use crate::service::error::ServiceResult;
-use pubsub_core::ids::BrokerId;
+use crate::service::context::Context;
+use crate::service::error::{ServiceResult, unreadable};
+use pubsub_core::control::Status;
+use pubsub_core::group::{GroupReply, GroupRequest};
+use pubsub_core::ids::{BrokerId, GroupId, TopicName};
 use pubsub_core::peer::Request;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::sync::watch;
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 /// Groups that one broker shows, the ones furthest behind.
@@ -16,6 +23,12 @@ const LAGS_SHOWN_MAX: usize = 50;
 
 /// How long another broker may take to say how busy it is: people watch this.
 const WITHIN: Duration = Duration::from_millis(700);
+
+/// Groups whose leases one answer shows.
+const GROUPS_SHOWN_MAX: usize = 64;
+
+/// How long looking at groups may take while a scraper waits.
+const GROUPS_WAIT: Duration = Duration::from_millis(500);
 
 /// A broker's load. Compute rates from the difference between two responses.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -69,22 +82,107 @@ pub(super) fn own_load(service: &Service) -> Load {
     }
 }
 
+/// What only a caller who may monitor the cluster sees: it names every topic and group.
+pub(crate) struct Monitor<'a>(&'a Service);
+
 impl Service {
+    /// Authorizes monitoring.
+    ///
+    /// # Errors
+    /// 401 or 403.
+    pub(crate) fn monitor(&self, cx: &Context) -> ServiceResult<Monitor<'_>> {
+        cx.may_monitor().map(|()| Monitor(self))
+    }
+
+    /// Returns the topic, partition and bytes of the replicas here that the caller may see.
+    ///
+    /// # Errors
+    /// 500 if the store cannot be read.
+    pub(crate) async fn replica_sizes(&self, cx: &Context) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
+        let sizes = self.broker.inner.store.sizes().await.map_err(|error| unreadable(&error))?;
+        let image = self.image().await?;
+        let listed: BTreeMap<_, _> = cx.listed_topics(&image, false).collect();
+        let named = sizes
+            .into_iter()
+            .filter_map(|(at, bytes)| Some((listed.get(&at.topic)?.name.clone(), at.partition, bytes)));
+        Ok(named.collect())
+    }
+
+    /// Returns the size of this broker's volume, and its free bytes.
+    pub(crate) fn volume_bytes(&self) -> (u64, u64) {
+        (self.broker.inner.store.volume_bytes(), self.broker.inner.store.free_bytes())
+    }
+}
+
+impl Monitor<'_> {
+    /// Returns the state of the control plane.
+    pub(crate) fn status(&self) -> Status {
+        self.0.broker.status()
+    }
+
+    /// See [`Broker::gossip`].
+    pub(crate) fn gossip(&self) -> Vec<Value> {
+        self.0.broker.gossip()
+    }
+
+    /// See [`Broker::stats`].
+    pub(crate) fn stats(&self) -> Value {
+        self.0.broker.stats()
+    }
+
+    /// Returns a watch that changes with each new cluster event.
+    pub(crate) fn events_kept(&self) -> watch::Receiver<u64> {
+        self.0.broker.events_kept()
+    }
+
     /// Returns a broker's load.
     ///
     /// # Errors
     /// 503 if it does not respond in time.
     pub(crate) async fn load_of(&self, id: BrokerId) -> ServiceResult<Load> {
-        if id == self.id { Ok(own_load(self)) } else { self.query_peer(id, &Request::Load, WITHIN).await }
+        if id == self.0.id {
+            Ok(own_load(self.0))
+        } else {
+            self.0.query_peer(id, &Request::Load, WITHIN).await
+        }
     }
 
     /// Returns the broker's metrics in the Prometheus text format.
     pub(crate) fn metrics_text(&self) -> String {
-        show_lags(&self.broker);
-        let (metrics, gauge) = (&self.broker.inner.metrics, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
-        metrics.memory_request_bytes.set(gauge(self.memory.request_bytes()));
-        metrics.memory_response_bytes.set(gauge(self.memory.response_bytes()));
-        self.broker.metrics_text()
+        let (broker, memory) = (&self.0.broker, &self.0.memory);
+        show_lags(broker);
+        let (metrics, gauge) = (&broker.inner.metrics, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
+        metrics.memory_request_bytes.set(gauge(memory.request_bytes()));
+        metrics.memory_response_bytes.set(gauge(memory.response_bytes()));
+        broker.metrics_text()
+    }
+
+    /// Returns when each group's hold of a topic ends, seconds since 1970, by `topic|group`; what is known in time.
+    pub(crate) async fn leases(&self) -> BTreeMap<String, f64> {
+        let until = Instant::now() + GROUPS_WAIT;
+        let (mut leases, now) =
+            (BTreeMap::new(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
+        let Ok(Ok(GroupReply::Listed { groups })) =
+            tokio::time::timeout_at(until, self.0.broker.group(GroupRequest::List, until)).await
+        else {
+            return leases;
+        };
+        let Some(image) = self.0.broker.image() else { return leases };
+        let looks = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
+            let request = GroupRequest::Describe { group: group.clone() };
+            (group, tokio::time::timeout_at(until, self.0.broker.group(request, until)).await)
+        });
+        for (group, outcome) in futures::future::join_all(looks).await {
+            let Ok(Ok(GroupReply::Described(description))) = outcome else { continue };
+            for member in &description.members {
+                let ends = now + Duration::from_millis(member.expires_in_ms).as_secs_f64();
+                for entry in member.assigned.iter().filter_map(|(topic, _)| image.topics.get(topic)) {
+                    let lease: &mut f64 = leases.entry(format!("{}|{group}", entry.name)).or_insert(ends);
+                    *lease = lease.max(ends);
+                }
+            }
+        }
+        leases
     }
 }
 

@@ -2,13 +2,14 @@
 
 use crate::cluster::time_search::first_since;
 use crate::service::Service;
-use crate::service::context::SYSTEM;
+use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceResult, topic_not_found, unreadable};
 use crate::service::fetch::{Cursor, PATIENCE, Reading, candidates, nobody};
 use crate::service::topics::Topic;
-use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::partition::Role;
+use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::partition::{Epochs, Role};
 use pubsub_core::peer::{Request, Start};
+use pubsub_core::wire::internal::PartitionEnds;
 use pubsub_core::wire::moment::{Unit, time_meant};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -78,7 +79,7 @@ impl Service {
     ///
     /// # Errors
     /// 503 if none says, after a moment of trying; 404 if the topic is gone.
-    pub(crate) async fn find_offset(
+    pub(super) async fn find_offset(
         &self,
         topic: &Topic,
         partition: u32,
@@ -115,12 +116,7 @@ impl Service {
             let mut refused = nobody(partition);
             for replica in candidates(&image, entry, self.id, entry.leader.filter(|_| by_leader), self.turn())
             {
-                let said = if replica == self.id {
-                    self.offset_here(tp, start).await
-                } else {
-                    self.query_peer(replica, &Request::ListOffset(tp, start), WITHIN).await
-                };
-                match said {
+                match self.offset_at(replica, tp, start).await {
                     Ok(offset) => return Ok(offset),
                     Err(error) => refused = error,
                 }
@@ -142,9 +138,55 @@ impl Service {
     pub(crate) async fn end_of(&self, topic: &Topic, tp: TopicPartition) -> ServiceResult<Offset> {
         let leader = self.image().await?.partition(tp).and_then(|entry| entry.leader);
         let reading = Reading { prefer: leader, newest: false, ..Reading::of(self, topic, &SYSTEM) };
-        let cursor = Cursor { partition: tp.partition, from: Offset::MAX, committed: -1 };
+        let cursor = Cursor::new(tp, Offset::MAX);
         let page = reading.page(cursor, Instant::now()).await?;
         Ok(if Some(page.replica) == leader { page.log_end } else { page.high_watermark })
+    }
+}
+
+impl Service {
+    /// Returns a partition's watermarks as its leader has them, and the first committed record that is not older than `since_ms`.
+    ///
+    /// # Errors
+    /// 401 or 403; 503 if the leader does not respond, or with `only_here` if it is another broker.
+    pub(crate) async fn leader_offsets(
+        &self,
+        cx: &Context,
+        topic: &Topic,
+        at: TopicPartition,
+        since_ms: Option<i64>,
+        only_here: bool,
+    ) -> ServiceResult<(PartitionEnds, Option<Offset>)> {
+        cx.may_consume(topic.name.as_str(), None)?;
+        let leader = self.leader(at).filter(|_| !only_here).unwrap_or(self.id);
+        let ends = self.broker.ends().at_leader(leader, at).await.ok_or_else(|| nobody(at.partition))?;
+        let Some(ms) = since_ms else { return Ok((ends, None)) };
+        let first = self.offset_at(leader, at, Start::Timestamp(ms)).await?;
+        Ok((ends, Some(first).filter(|first| *first < ends.high_watermark)))
+    }
+
+    /// Returns the newest leader epoch that is not above the given one, and where its records end; without one, the log's start.
+    ///
+    /// # Errors
+    /// 401 or 403; 503 unless this broker leads the partition.
+    pub(crate) async fn epoch_end(
+        &self,
+        cx: &Context,
+        topic: &Topic,
+        at: TopicPartition,
+        epoch: LeaderEpoch,
+    ) -> ServiceResult<(Option<LeaderEpoch>, Offset)> {
+        let (ends, _) = self.leader_offsets(cx, topic, at, None, true).await?;
+        let starts = self.broker.inner.store.epochs(at).await.map_err(|error| unreadable(&error))?;
+        let found = Epochs::new(starts).newest_up_to(epoch, ends.high_watermark);
+        Ok(found.map_or((None, ends.log_start), |(epoch, end)| (Some(epoch), end)))
+    }
+
+    async fn offset_at(&self, replica: BrokerId, at: TopicPartition, start: Start) -> ServiceResult<Offset> {
+        match replica == self.id {
+            true => self.offset_here(at, start).await,
+            false => self.query_peer(replica, &Request::ListOffset(at, start), WITHIN).await,
+        }
     }
 }
 

@@ -26,8 +26,10 @@ pub(crate) struct Page {
     pub(crate) partition: u32,
     /// As asked for, or the log's start if that is later.
     pub(crate) from: Offset,
-    /// Whole batches; the ends may have to be trimmed.
+    /// Whole batches; the ends may have to be trimmed. An exact read returns them as stored, and their records cannot be iterated.
     pub(crate) batches: Vec<Batch>,
+    /// The first offset that is kept.
+    pub(crate) log_start: Offset,
     /// Records below it are committed.
     pub(crate) high_watermark: Offset,
     /// Next offset to be appended.
@@ -220,7 +222,16 @@ mod tests {
         }
         let (leader_epoch, replica) = (LeaderEpoch(1), BrokerId(1));
         let batches = vec![builder.build(from, leader_epoch, 0).unwrap()];
-        Page { partition: 0, from, batches, high_watermark: 9_000, log_end: 9_000, leader_epoch, replica }
+        Page {
+            partition: 0,
+            from,
+            batches,
+            log_start: 0,
+            high_watermark: 9_000,
+            log_end: 9_000,
+            leader_epoch,
+            replica,
+        }
     }
 
     #[test]

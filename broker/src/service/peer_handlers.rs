@@ -5,13 +5,13 @@ use crate::service::Service;
 use crate::service::backup::{delayed, progress, records};
 use crate::service::context::{Context, PEER, Routing};
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::fetch::{Cursor, Reading};
+
 use crate::service::memory::no_memory;
 use crate::service::monitoring::own_load;
 use crate::service::page::Page;
 use bytes::Bytes;
 use pubsub_core::limits::{FORWARD_ANSWER_BYTES_MAX, POLL_BYTES_MAX};
-use pubsub_core::peer::{Fetch, PageHead, Request, Start};
+use pubsub_core::peer::{Fetch, FetchedPartition, PageHead, Request};
 use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::link::write_head;
 use serde::Serialize;
@@ -33,7 +33,7 @@ impl Service {
             |principal| Context { routing: Routing::Forwarded(None), ..Context::new(principal, PEER, None) };
         let cx = forwarded(Principal::System);
         Ok(match request {
-            Request::Fetch(fetch) => self.serve_fetch(&cx, fetch).await?,
+            Request::Fetch(fetch) => self.serve_fetch(fetch).await?,
             Request::ListOffset(partition, start) => ok(self.offset_here(partition, start).await?),
             Request::Describe(name) => ok(self.describe_topic(&cx, name.as_str(), false).await?),
             Request::Load => ok(own_load(self)),
@@ -57,32 +57,24 @@ impl Service {
         })
     }
 
-    async fn serve_fetch(&self, cx: &Context, fetch: Fetch) -> ServiceResult<Vec<u8>> {
-        let Fetch { partition, from, records_max, bytes_max, wait_ms, newest } = fetch;
-        let until = Instant::now() + Duration::from_millis(wait_ms);
-        let topic = self.topic_by_id(partition.topic).await?;
-        // The sender has other replicas to try.
-        let patience = Duration::ZERO;
-        self.offset_here(partition, Start::Offset(from)).await?;
-        let reading = Reading {
-            newest,
-            only_here: true,
-            records_max,
-            bytes_max,
-            whole_batches: true,
-            patience,
-            ..Reading::of(self, &topic, cx)
-        };
-        let cursor = Cursor { partition: partition.partition, from, committed: -1 };
+    async fn serve_fetch(&self, fetch: Fetch) -> ServiceResult<Vec<u8>> {
         // The link accounts for the response from the moment it is returned.
-        let (page, _lease) = match bytes_max {
-            0 => (reading.page(cursor, until).await?, None),
-            _ => reading.leased_page(cursor, until).await.map(|(page, _, lease)| (page, Some(lease)))?,
+        let (_lease, bytes_max) = match fetch.bytes_max {
+            0 => Default::default(),
+            wanted => self.memory.reserve(None, wanted, Instant::now()).await.ok_or_else(no_memory)?,
         };
-        let Page { from, high_watermark, log_end, leader_epoch, .. } = page;
-        let mut response = ok(PageHead { from, high_watermark, log_end, leader_epoch });
-        response.reserve_exact(page.bytes());
-        page.batches.iter().for_each(|batch| response.extend_from_slice(batch.bytes()));
+        let fetched = self.fetch_here(&Fetch { bytes_max, ..fetch }).await;
+        let heads = fetched.iter().map(|(index, result)| {
+            let head = result.as_ref().map(|page| {
+                let Page { from, log_start, high_watermark, log_end, leader_epoch, .. } = *page;
+                PageHead { from, log_start, high_watermark, log_end, leader_epoch, bytes: page.bytes() }
+            });
+            (*index, head.map_err(|error| error.0.clone()))
+        });
+        let mut response = ok(heads.collect::<Vec<FetchedPartition>>());
+        let pages = fetched.iter().filter_map(|(_, result)| result.as_ref().ok());
+        response.reserve_exact(pages.clone().map(Page::bytes).sum());
+        pages.flat_map(|page| &page.batches).for_each(|batch| response.extend_from_slice(batch.bytes()));
         Ok(response)
     }
 }

@@ -6,7 +6,7 @@ use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult, unanswered_read, unanswered_write};
 use bytes::Bytes;
 use pubsub_core::ids::BrokerId;
-use pubsub_core::peer::Request;
+use pubsub_core::peer::{Fetch, Request};
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::link::{Kind, read_head, write_head};
 use serde::de::DeserializeOwned;
@@ -27,7 +27,9 @@ impl Service {
         body: Bytes,
         timeout: Duration,
     ) -> ServiceResult<(T, Bytes)> {
-        let links = &self.broker.inner.questions;
+        let has_records =
+            matches!(request, Request::Fetch(Fetch { bytes_max: 1.., .. }) | Request::ExportRecords(..));
+        let links = if has_records { &self.broker.inner.reads } else { &self.broker.inner.questions };
         let response = match links.ask(to, Kind::Rpc, [write_head(request), body], timeout).await {
             Err(LinkError::Older) => {
                 Box::pin(compat::ask(links, to, request, &*self.image().await?, timeout)).await

@@ -1,6 +1,6 @@
 //! Appending a batch at its partition's leader, wherever that is.
 
-use crate::cluster::broker::Broker;
+use crate::cluster::replicas::OnlyIf;
 use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
@@ -8,6 +8,8 @@ use crate::service::error::{
     ServiceError, ServiceResult, append as append_error, topic_not_found, unanswered_write, unavailable,
 };
 use crate::service::topics::Topic;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended};
@@ -32,6 +34,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a leader that was replaced may still answer what was sent to it.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
+
+/// An append that waits for its acknowledgement.
+pub(crate) type Appending = BoxFuture<'static, Result<Appended, AppendError>>;
 
 /// One publish to a topic.
 pub(crate) struct Append<'a> {
@@ -233,35 +238,71 @@ fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
     }
 }
 
-impl Broker {
-    /// Returns the leader of a partition.
-    pub(crate) fn leader(&self, place: TopicPartition) -> Option<BrokerId> {
-        self.image()?.partition(place)?.leader
-    }
-
-    /// Makes one attempt to append at the leader. Kafka clients retry by themselves.
-    pub(crate) async fn append_anywhere(
+/// Single attempts, for clients that retry by themselves. They get the leader's own error.
+impl Service {
+    /// Appends to a partition that is led here. Returns once the records are in their place behind those before: what it returns
+    /// waits for the acknowledgement.
+    ///
+    /// # Errors
+    /// 401 or 403.
+    pub(crate) async fn begin_append(
         &self,
-        place: TopicPartition,
+        cx: &Context,
+        (topic, at): (&Topic, TopicPartition),
         batch: Batch,
         acks: Acks,
         timeout: Duration,
-    ) -> Result<Appended, AppendError> {
-        match self.leader(place) {
-            Some(leader) if leader != self.id() => {
-                let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-                let request =
-                    AppendRequest { partition: place, acks, expected_offset: None, timeout_ms, batch };
-                match self.append_at(leader, request, timeout + Duration::from_secs(1)).await {
-                    Ok(appended) => appended,
-                    Err(LinkError::NoAnswer) => Err(AppendError::Unknown),
-                    Err(LinkError::NotSent | LinkError::Older) => {
-                        Err(AppendError::NotLeader { leader: None })
-                    }
-                }
+    ) -> ServiceResult<Appending> {
+        cx.may_publish(topic.name.as_str())?;
+        Ok(self.broker.begin_append(at, batch, acks, OnlyIf::default(), timeout).await.boxed())
+    }
+
+    /// Returns what appends at the leader, wherever it is. Nothing is sent before it is polled.
+    ///
+    /// # Errors
+    /// 401 or 403.
+    pub(crate) fn append_once(
+        &self,
+        cx: &Context,
+        (topic, at): (&Topic, TopicPartition),
+        batch: Batch,
+        acks: Acks,
+        timeout: Duration,
+    ) -> ServiceResult<Appending> {
+        cx.may_publish(topic.name.as_str())?;
+        let service = self.clone();
+        Ok(Box::pin(async move {
+            let Some(leader) = service.leader(at).filter(|leader| *leader != service.id) else {
+                return service.broker.append(at, batch, acks, None, timeout).await;
+            };
+            let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+            let request = AppendRequest { partition: at, acks, expected_offset: None, timeout_ms, batch };
+            match service.broker.append_at(leader, request, timeout + Duration::from_secs(1)).await {
+                Ok(appended) => appended,
+                Err(LinkError::NoAnswer) => Err(AppendError::Unknown),
+                Err(LinkError::NotSent | LinkError::Older) => Err(AppendError::NotLeader { leader: None }),
             }
-            _ => self.append(place, batch, acks, None, timeout).await,
-        }
+        }))
+    }
+
+    pub(super) fn leader(&self, at: TopicPartition) -> Option<BrokerId> {
+        self.broker.image()?.partition(at)?.leader
+    }
+
+    /// Stores a batch in the internal topic of delayed records, on behalf of one who may publish to `topic`.
+    ///
+    /// # Errors
+    /// As [`Append::run`].
+    pub(crate) async fn append_delayed(
+        &self,
+        cx: &Context,
+        topic: &Topic,
+        (delays, partition): (&Topic, u32),
+        waiting: Batch,
+        timeout: Duration,
+    ) -> ServiceResult<Appended> {
+        cx.may_publish(topic.name.as_str())?;
+        self.append_internal(delays, partition, waiting, timeout).await
     }
 }
 

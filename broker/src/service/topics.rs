@@ -86,9 +86,7 @@ impl Service {
             return Ok(image);
         }
         let found = self.image_where(Instant::now() + IMAGE_WAIT, |_| true).await;
-        found.ok_or_else(|| {
-            unavailable("this broker has not joined the cluster yet; retry or use another broker")
-        })
+        found.ok_or_else(not_joined)
     }
 
     /// Waits for an image that fits; `None` when none came in time.
@@ -106,7 +104,7 @@ impl Service {
     }
 
     /// Waits until this broker acts on the image at `at`, so that its next answers know of the change; a moment at most.
-    pub(crate) async fn caught_up(&self, at: At) -> Option<Arc<Image>> {
+    pub(super) async fn caught_up(&self, at: At) -> Option<Arc<Image>> {
         self.image_where(Instant::now() + 5 * IMAGE_WAIT, |image| image.at >= at).await
     }
 
@@ -230,4 +228,30 @@ impl Service {
         }
         self.broker.endpoints().remove(&broker).map(|endpoint| endpoint.api_base)
     }
+}
+
+/// Lookups in this broker's own image, for clients that refresh their metadata and retry. They check the grant first, so that
+/// nobody learns which other topics exist.
+impl Service {
+    pub(crate) fn topic_to_read(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
+        cx.may_consume(name, None).and_then(|()| self.known_topic(name))
+    }
+
+    pub(crate) fn topic_to_publish(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
+        cx.may_publish(name).and_then(|()| self.known_topic(name))
+    }
+
+    pub(crate) fn topic_to_describe(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
+        cx.may_describe_topic(name).and_then(|()| self.known_topic(name))
+    }
+
+    fn known_topic(&self, name: &str) -> ServiceResult<Topic> {
+        let image = self.broker.image().ok_or_else(not_joined)?;
+        let valid = TopicName::try_from(name).ok().filter(|name| !name.is_internal());
+        valid.and_then(|name| Topic::named(&image, &name)).ok_or_else(|| topic_not_found(name))
+    }
+}
+
+fn not_joined() -> ServiceError {
+    unavailable("this broker has not joined the cluster yet; retry or use another broker")
 }

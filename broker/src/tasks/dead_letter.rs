@@ -64,11 +64,11 @@ async fn bury(service: &Service, hopeless: &Hopeless) -> ServiceResult<Burial> {
     let Some(topic) = Topic::of(&image, place.topic) else { return Ok(Burial::Gone) };
 
     let reading = Reading { newest: false, ..Reading::of(service, &topic, &SYSTEM) };
-    let cursor = Cursor { partition: place.partition, from: *offset, committed: -1 };
+    let cursor = Cursor::new(*place, *offset);
     let page = reading.page(cursor, Instant::now() + PATIENCE).await?;
     let copy = match page.records().next().filter(|record| record.offset == *offset) {
         Some(record) => {
-            let form = kafka_form(&service.broker, page.replica, *place, *offset).await?;
+            let form = kafka_form(service.cluster_layer(), page.replica, *place, *offset).await?;
             copy(hopeless, &topic.name, &record, form.as_ref())
         }
         None if page.from == *offset && page.is_empty() => return Ok(Burial::Later),
@@ -169,7 +169,7 @@ fn notice(hopeless: &Hopeless, topic: &TopicName, key: Option<String>) -> Option
 
 /// Reads a removed record's key from the record that replaced it, if that is known and the key is text.
 async fn key_at(reading: &Reading<'_>, hopeless: &Hopeless) -> Option<String> {
-    let cursor = Cursor { partition: hopeless.place.partition, from: hopeless.successor?, committed: -1 };
+    let cursor = Cursor::new(hopeless.place, hopeless.successor?);
     let page = reading.page(cursor, Instant::now() + PATIENCE).await.ok()?;
     let record = page.records().next().filter(|record| record.offset == cursor.from)?;
     String::from_utf8(record.key?.to_vec()).ok()

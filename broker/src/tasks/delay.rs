@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// # Errors
 /// Says why the process must end.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
-    let mut images = service.broker.images();
+    let mut images = service.cluster_layer().images();
     let mut keepers: BTreeMap<Led, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
         let image = images.borrow_and_update().clone();

@@ -24,7 +24,7 @@ const SHOWN_MAX: usize = 1_000;
 /// # Errors
 /// None; what nobody says in time is left out until the next look.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
-    let broker = &service.broker;
+    let broker = service.cluster_layer();
     loop {
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),

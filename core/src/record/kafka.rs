@@ -170,6 +170,20 @@ impl Batch {
         Ok((wrap(&batch.kafka_with(count, &records))?, sizes))
     }
 
+    /// Wraps the batches of a Fetch response, so that [`Batch::to_kafka`] returns each as it was; `None` if one is malformed.
+    pub fn of_fetched(mut fetched: &[u8]) -> Option<Vec<Self>> {
+        let mut batches = Vec::new();
+        while !fetched.is_empty() {
+            let length = usize::try_from(u32::from_be_bytes(be(fetched.get(..HEAD)?, 8))).ok()?;
+            let inner = fetched.split_off(..length.checked_add(12)?).filter(|inner| inner.len() >= HEAD)?;
+            let count = u32::from_be_bytes(be(inner, 23)).saturating_add(1);
+            let builder = BatchBuilder { frames: BytesMut::from(inner), count, producer: None, flags: FLAGS };
+            let epoch = LeaderEpoch(u32::from_be_bytes(be(inner, 12)));
+            batches.push(builder.build(u64::from_be_bytes(be(inner, 0)), epoch, 0).ok()?);
+        }
+        Some(batches)
+    }
+
     /// Checks a Kafka batch in its stored form, which may be sparse, as [`Batch::of_kafka`] does, but with any number of headers.
     ///
     /// # Errors

@@ -25,9 +25,12 @@ const GRANT_PATHS: &[&str] = &[
     "pubsub_core::access::Rights::sees",
     "pubsub_core::access::Rights::is_administrator",
 ];
-/// The methods of `Rights` that make a decision. They are matched by name, because types are not known here. `allow`
-/// is missing because it is a common name, and its arguments are already covered.
-const GRANT_METHODS: &[&str] = &["sees", "is_administrator"];
+/// The methods of `Rights` and `Principal` that make a decision. They are matched by name, because types are not known here.
+/// `allow` and `may` are missing because they are common names, and their arguments are already covered. The service's own
+/// checks are private to it.
+const GRANT_METHODS: &[&str] = &["sees", "is_administrator", "may_see", "may_see_group", "may_reset"];
+/// What lets a caller act without a grant.
+const UNCHECKED_METHODS: &[&str] = &["cluster_layer", "append_internal"];
 
 fn top(module: &[String]) -> &str {
     module.first().map_or("lib", String::as_str)
@@ -89,11 +92,13 @@ pub(crate) fn upward_paths(modules: &Modules) -> Vec<String> {
 
 /// Returns the paths between adapters and tasks, and those by which `http` or `kafka` bypass the service.
 pub(crate) fn paths_around_the_service(modules: &Modules) -> Vec<String> {
-    internal_uses(modules, |user, used| {
+    let mut found = internal_uses(modules, |user, used| {
         let sideways = ENTRY_POINTS.contains(&user) && ENTRY_POINTS.contains(&used);
         let below_service = layer(used) > layer("service") && !BOTTOM.contains(&used);
         sideways || (["http", "kafka"].contains(&user) && below_service)
-    })
+    });
+    found.extend(external_uses(modules, |top| ["http", "kafka"].contains(&top), &[], UNCHECKED_METHODS));
+    found
 }
 
 /// Returns the uses of HTTP and Kafka types in `service` and `tasks`.
@@ -141,6 +146,8 @@ fn a_path_around_the_service_is_found() {
         ("http/read.rs", "use crate::store::Store;", Some("uses store.rs")),
         ("http/read.rs", "use crate::{http::Api, metrics, service};", None),
         ("tasks/lag.rs", "use crate::cluster::Watermarks;", None),
+        ("kafka.rs", "fn f() { service.cluster_layer().read() }", Some("uses cluster_layer")),
+        ("tasks/lag.rs", "fn f() { service.cluster_layer().read() }", None),
     ];
     assert_rule(paths_around_the_service, &cases);
 }

@@ -82,7 +82,7 @@ pub(super) fn created(app: &App, image: &Image, name: &str, outcome: Applied) ->
         status: "ok".to_owned(),
         topic: name.to_string(),
         owner_id: entry.partitions.first().and_then(|first| first.leader.or(first.replicas.first().copied())),
-        leader_id: app.broker.status().controller,
+        leader_id: app.controller(),
         id: outcome.topic,
         created: outcome.created,
         owner: entry.config.owner.clone(),

@@ -40,18 +40,13 @@ pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<
     let ends = query.flag("ends");
     query.finish()?;
     let image = app.image().await?;
-    let fits = |name: &TopicName| {
-        let text = name.as_str();
-        text > after.as_str()
-            && text.starts_with(&prefix)
-            && (internal || !name.is_internal())
-            && call.cx.lists_topic(text)
-    };
-    let mut shown: Vec<_> = image.topics.iter().filter(|(_, entry)| fits(&entry.name)).collect();
+    let fits = |name: &TopicName| name.as_str() > after.as_str() && name.as_str().starts_with(&prefix);
+    let mut shown: Vec<_> =
+        call.cx.listed_topics(&image, internal).filter(|(_, entry)| fits(&entry.name)).collect();
     shown.sort_unstable_by(|(_, one), (_, other)| one.name.cmp(&other.name));
     // Only what is shown is described: pages of many topics are asked for again and again.
     let shown = shown.into_iter().take(limit);
-    let mut topics: Vec<_> = shown.map(|(id, entry)| describe(&app, &image, *id, entry)).collect();
+    let mut topics: Vec<_> = shown.map(|(id, entry)| describe(&app, &image, id, entry)).collect();
     if ends {
         add_ends(&app, &mut topics).await;
     }
@@ -90,7 +85,7 @@ pub(crate) async fn replicas(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<TopicReplicas>> {
-    let Topic { name, id, entry } = app.topic(&call.cx, &name).await?;
+    let Topic { name, id, entry } = app.visible_topic(&call.cx, &name).await?;
     let first = entry.partitions.first();
     let replicas = first.map(|first| {
         let describe = |broker: &BrokerId| ReplicaDescription {
@@ -113,25 +108,14 @@ pub(crate) async fn replicas(
 /// Returns the current controller.
 #[utoipa::path(get, path = "/admin/leader", tag = "admin", responses((status = 200, description = "This broker's view", body = ControllerDescription)))]
 pub(crate) async fn controller(State(app): State<App>) -> Json<ControllerDescription> {
-    let status = app.broker.status();
-    Json(ControllerDescription {
-        broker_id: app.id,
-        this_broker_is_leader: status.leading,
-        controller_id: status.controller,
-        leader_id: status.controller,
-        controller_epoch: status.epoch,
-    })
+    Json(app.describe_controller())
 }
 
 /// Shows the in-sync replicas of every topic.
 #[utoipa::path(get, path = "/admin/isr", tag = "admin", responses((status = 200, description = "By topic", body = IsrOverview)))]
 pub(crate) async fn isr(State(app): State<App>, call: Call) -> ServiceResult<Json<IsrOverview>> {
     let image = app.image().await?;
-    let visible = image
-        .topics
-        .iter()
-        .filter(|(_, entry)| !entry.name.is_internal() && call.cx.lists_topic(entry.name.as_str()));
-    let topics = visible.map(|(id, entry)| {
+    let topics = call.cx.listed_topics(&image, false).map(|(id, entry)| {
         let first = entry.partitions.first();
         let replicas = first.map(|first| first.replicas.as_slice()).unwrap_or_default();
         let shown = TopicIsr {
@@ -141,18 +125,18 @@ pub(crate) async fn isr(State(app): State<App>, call: Call) -> ServiceResult<Jso
             alive: replicas.iter().map(|broker| (*broker, image.is_alive(*broker))).collect(),
             min_sync_followers: entry.config.min_isr.saturating_sub(1),
             min_isr: entry.config.min_isr,
-            partitions: describe_partitions(&app, *id, entry),
+            partitions: describe_partitions(&app, id, entry),
         };
         (entry.name.to_string(), shown)
     });
-    Ok(Json(IsrOverview { leader_id: app.broker.status().controller, topics: topics.collect() }))
+    Ok(Json(IsrOverview { leader_id: app.controller(), topics: topics.collect() }))
 }
 
 /// Lists the brokers.
 #[utoipa::path(get, path = "/admin/brokers", tag = "admin", responses((status = 200, description = "Sorted by id", body = BrokerList)))]
 pub(crate) async fn brokers(State(app): State<App>) -> ServiceResult<Json<BrokerList>> {
     let image = app.image().await?;
-    let controller = app.broker.status().controller;
+    let controller = app.controller();
     Ok(Json(BrokerList { leader_id: controller, brokers: describe_brokers(&image, controller) }))
 }
 
@@ -161,16 +145,15 @@ pub(crate) async fn brokers(State(app): State<App>) -> ServiceResult<Json<Broker
 pub(crate) async fn metadata(State(app): State<App>, call: Call) -> ServiceResult<Json<Metadata>> {
     let image = app.image().await?;
     let firsts = || {
-        let shown = |name: &TopicName| !name.is_internal() && call.cx.lists_topic(name.as_str());
-        let visible = image.topics.values().filter(move |entry| shown(&entry.name));
-        visible.filter_map(|entry| Some((entry.name.to_string(), entry.partitions.first()?)))
+        let visible = call.cx.listed_topics(&image, false);
+        visible.filter_map(|(_, entry)| Some((entry.name.to_string(), entry.partitions.first()?)))
     };
     let placed = |(name, first): (String, &PartitionEntry)| {
         let placed = first.leader.into_iter().chain(followers(first)).collect();
         (name, placed)
     };
     Ok(Json(Metadata {
-        leader_id: app.broker.status().controller,
+        leader_id: app.controller(),
         cluster_id: Some(image.cluster_id),
         version: image.at.version,
         controller_epoch: image.at.epoch,

@@ -81,7 +81,7 @@ struct Follower {
 async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Response> {
     let place = app.event_streams.enter()?;
     // Watched before the log is looked at, so that nothing falls in between.
-    let kept = app.broker.events_kept();
+    let kept = app.monitor(&cx)?.events_kept();
     let (now, newest) = app.events(&cx, None, 0).await?;
     let (after, greeting) = match from {
         None => (newest, place_mark(&now.last_id)),
@@ -128,7 +128,7 @@ impl Follower {
         let quiet = Instant::now() + KEEP_ALIVE_EVERY;
         let mut piece = String::new();
         while piece.is_empty() {
-            self.over |= Instant::now() >= self.ends || self.app.broker.is_stopping();
+            self.over |= Instant::now() >= self.ends || self.app.is_stopping();
             if self.over {
                 break;
             }
@@ -144,7 +144,7 @@ impl Follower {
                 tokio::select! {
                     changed = self.kept.changed() => self.over |= changed.is_err(),
                     () = tokio::time::sleep_until(quiet) => piece.push_str(": keep-alive\n\n"),
-                    () = self.app.broker.stopping() => {}
+                    () = self.app.stopping() => {}
                 }
             }
         }

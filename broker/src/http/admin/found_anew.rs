@@ -2,25 +2,13 @@
 
 use super::{answer, bare, broker_in_path};
 use crate::http::serve::{App, Call, Segments};
-use crate::service::describe::describe_broker;
-use crate::service::error::{ServiceResult, refusal};
+use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
-use pubsub_core::control::Refusal;
-use pubsub_core::ids::BrokerId;
-use pubsub_core::wire::admin::{BrokerDescription, FoundAnewRequest, Remains, RemainsOfPartition};
-use pubsub_core::wire::error::Problem;
 
-/// Returns the id of this broker, if it was meant: another one may answer at the same address.
-fn this_one(app: &App, broker: &str) -> ServiceResult<BrokerId> {
-    let broker = broker_in_path(broker)?;
-    if broker == app.id {
-        return Ok(broker);
-    }
-    let detail = format!("this is broker {}: send the request to broker {broker}", app.id);
-    Err(refusal(&Refusal::Conflict { detail }))
-}
+use pubsub_core::wire::admin::{BrokerDescription, FoundAnewRequest, Remains};
+use pubsub_core::wire::error::Problem;
 
 /// Returns the metadata and replicas that this broker still has, even if it cannot join its cluster.
 #[utoipa::path(
@@ -34,26 +22,9 @@ fn this_one(app: &App, broker: &str) -> ServiceResult<BrokerId> {
 pub(crate) async fn recovery_state(
     State(app): State<App>,
     Segments(broker): Segments<String>,
+    call: Call,
 ) -> ServiceResult<Json<Remains>> {
-    let broker_id = this_one(&app, &broker)?;
-    let Some(image) = app.broker.last_image() else {
-        let detail = format!("broker {broker_id} has no cluster metadata: its volume is new");
-        return Err(refusal(&Refusal::Conflict { detail }));
-    };
-    let partitions = image.partitions().map(|(at, topic, entry)| RemainsOfPartition {
-        topic: topic.name.to_string(),
-        partition: at.partition,
-        isr: entry.isr.clone(),
-        log_end: app.broker.last_end(at),
-    });
-    Ok(Json(Remains {
-        broker_id,
-        controller_epoch: image.at.epoch,
-        version: image.at.version,
-        voters: image.voters.keys().copied().collect(),
-        addresses: image.brokers.values().map(|entry| entry.api_base.clone()).collect(),
-        partitions: partitions.collect(),
-    }))
+    app.remains(&call.cx, broker_in_path(&broker)?).map(Json)
 }
 
 /// Recovers the cluster after a majority of the voters permanently lost their volumes, by making this broker the only voter.
@@ -75,16 +46,9 @@ pub(crate) async fn recover(
     call: Call,
 ) -> ServiceResult<Response> {
     let (whole, deadline) = bare(call).await?;
-    let broker = this_one(&app, &broker)?;
-    let request: FoundAnewRequest = whole.json()?;
-    tracing::warn!(lost = ?request.lost, "cluster recovery requested");
-    let founded = tokio::time::timeout_at(deadline, app.broker.found_anew(request.lost)).await;
-    let outcome = founded.unwrap_or(Err(Refusal::Unknown)).map_err(|refused| refusal(&refused));
-    whole.cx.audit("cluster.recover", &broker.to_string(), outcome.as_ref().err());
-    let outcome = outcome?;
-    let image = app.known_here(outcome.at).await?;
-    let described = describe_broker(&app, &image, broker);
-    Ok(answer(outcome.at, described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?))
+    let (broker, request) = (broker_in_path(&broker)?, whole.json::<FoundAnewRequest>()?);
+    let (at, described) = app.recover(&whole.cx, broker, request.lost, deadline).await?;
+    Ok(answer(at, described))
 }
 
 /// Older name of `GET /admin/brokers/{broker}/recover`.
@@ -96,8 +60,12 @@ pub(crate) async fn recover(
         (status = 409, description = "CONFLICT: the id is that of another broker, or this broker has no cluster metadata", body = Problem),
     )
 )]
-pub(crate) async fn remains(app: State<App>, broker: Segments<String>) -> ServiceResult<Json<Remains>> {
-    recovery_state(app, broker).await
+pub(crate) async fn remains(
+    app: State<App>,
+    broker: Segments<String>,
+    call: Call,
+) -> ServiceResult<Json<Remains>> {
+    recovery_state(app, broker, call).await
 }
 
 /// Older name of `POST /admin/brokers/{broker}/recover`.

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 /// Lists all grants by name.
 #[utoipa::path(get, path = "/admin/grants", tag = "admin", responses((status = 200, description = "Tokens are shown only as hashes", body = std::collections::BTreeMap<String, Grant>)))]
-pub(crate) async fn list(State(app): State<App>) -> ServiceResult<Json<Grants>> {
-    Ok(Json(app.image().await?.grants.as_ref().clone()))
+pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Json<Grants>> {
+    app.grants(&call.cx).await.map(Json)
 }
 
 /// Creates or replaces a grant.

@@ -141,16 +141,17 @@ impl Health {
 /// Returns cluster health and each broker's load, in a response of bounded size.
 #[utoipa::path(get, path = "/admin/overview", tag = "admin", responses((status = 200, description = "This broker's view, with the load that \
     each other broker reports", body = Overview)))]
-pub(crate) async fn overview(State(app): State<App>) -> ServiceResult<Json<Overview>> {
+pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResult<Json<Overview>> {
+    let monitor = app.monitor(&call.cx)?;
     let image = app.image().await?;
-    let status = app.broker.status();
-    let gossip = app.broker.gossip();
+    let status = monitor.status();
+    let gossip = monitor.gossip();
     let brokers = describe_brokers(&image, status.controller).into_iter().map(async |broker| {
         let id = broker.broker_id;
         let said = gossip.iter().find(|member| member["broker_id"] == id.0);
         let gossip = said.and_then(|member| member["status"].as_str()).map(str::to_owned);
         // Waiting for one that is known to be gone would hold up all the rest.
-        let load = if image.is_alive(id) { app.load_of(id).await.ok() } else { None };
+        let load = if image.is_alive(id) { monitor.load_of(id).await.ok() } else { None };
         BrokerOverview { broker, gossip, load }
     });
     Ok(Json(Overview {
@@ -179,7 +180,7 @@ pub(crate) async fn load(
     Segments(broker): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<Load>> {
-    let id = broker_in_path(&broker)?;
+    let (monitor, id) = (app.monitor(&call.cx)?, broker_in_path(&broker)?);
     if !app.image().await?.brokers.contains_key(&id) {
         return Err(refusal(&Refusal::BrokerNotFound { broker: id }));
     }
@@ -188,5 +189,5 @@ pub(crate) async fn load(
             "the request was forwarded to broker {id}, but reached a different broker"
         )));
     }
-    app.load_of(id).await.map(Json)
+    monitor.load_of(id).await.map(Json)
 }

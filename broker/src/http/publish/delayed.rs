@@ -107,7 +107,10 @@ impl Publish<'_> {
             return Err(ServiceError::new(ErrorCode::RecordTooLarge, detail));
         };
         let left = self.deadline.saturating_duration_since(Instant::now());
-        let put = self.app.append_internal(&place.topic, partition_of(to), waiting, left).await;
+        let put = self
+            .app
+            .append_delayed(self.cx, self.topic, (&place.topic, partition_of(to)), waiting, left)
+            .await;
         // The partition of the internal topic is nothing to the client.
         put.map(|appended| appended.timestamp_ms).map_err(|error| error.partition(partition))
     }

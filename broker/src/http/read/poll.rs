@@ -4,74 +4,25 @@ use crate::http::read::json::{Layout, write_number, write_record, write_signed, 
 use crate::http::serve::leased::leased;
 use crate::http::serve::query::Query;
 use crate::http::serve::{App, Call};
-use crate::service::coordinator::{instance, reader, unexpected_reply};
-use crate::service::error::{ServiceError, ServiceResult, group as group_error};
+use crate::service::coordinator::{instance, reader};
+use crate::service::error::ServiceResult;
+use crate::service::fetch::Cursor;
 use crate::service::fetch::rotation::Filled;
-use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
 use crate::service::page::Page;
+use crate::service::poll::{self, From, PollOptions};
 use crate::service::topics::Topic;
 use axum::extract::State;
 use axum::response::Response;
 use http::HeaderValue;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset};
-use pubsub_core::limits::{
-    GROUP_SESSION_MS, POLL_BYTES_MAX, POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX,
-};
+use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::wire::client::{HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled};
 use pubsub_core::wire::error::Problem;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::Instant;
 
 const TIMEOUT_MS_DEFAULT: u64 = 15_000;
 const RECORDS_DEFAULT: u32 = 100;
-/// How often a standby asks whether a partition became free.
-pub(crate) const STANDBY_PAUSE: Duration = Duration::from_millis(500);
-/// How long the group's coordinator may be away before a reader is told.
-pub(crate) const COORDINATOR_WAIT: Duration = Duration::from_millis(1_000);
-/// How long a position that is only shown is waited for.
-const POSITION_WAIT: Duration = Duration::from_millis(250);
-/// Where a reader wants to start, instead of behind what it has finished.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct From {
-    all: Option<Offset>,
-    each: BTreeMap<u32, Offset>,
-}
-
-impl From {
-    /// Reads `12` (every partition) or `0:12,3:7`.
-    fn parse(text: &str) -> Option<Self> {
-        if let Ok(all) = text.parse() {
-            return Some(Self { all: Some(all), each: BTreeMap::new() });
-        }
-        let pairs = text.split(',').map(|pair| {
-            let (partition, offset) = pair.split_once(':')?;
-            Some((partition.parse().ok()?, offset.parse().ok()?))
-        });
-        Some(Self { all: None, each: pairs.collect::<Option<_>>()? })
-    }
-
-    fn of(&self, partition: u32) -> Option<Offset> {
-        self.each.get(&partition).copied().or(self.all)
-    }
-}
-
-/// The parameters of a poll.
-struct PollOptions {
-    topic: String,
-    partition: Option<u32>,
-    reader: Reader,
-    consumer: Option<ConsumerId>,
-    instance: Option<String>,
-    member_epoch: Option<u64>,
-    from: From,
-    records_max: u32,
-    bytes_max: usize,
-    timeout: Duration,
-    prefer: Option<BrokerId>,
-}
-
 /// Returns records after the consumer's committed offset, and waits if there are none.
 #[utoipa::path(
     get, path = "/poll", tag = "read",
@@ -105,26 +56,8 @@ struct PollOptions {
 )]
 pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Response> {
     let wanted = wanted(&call)?;
-    let topic = app.topic(&call.cx, &wanted.topic).await?;
-    if let Some(partition) = wanted.partition {
-        topic.partition(partition)?;
-    } else if wanted.from.all.is_some_and(|offset| offset > 0) && topic.partitions() > 1 {
-        let count = topic.partitions();
-        let msg = format!(
-            "the topic has {count} partitions, each with its own offsets: specify one, or use partition:offset pairs"
-        );
-        return Err(ServiceError::field("value_error", &["query", "from_offset"], msg));
-    }
-    let reading = Reading {
-        group: wanted.reader.group(),
-        prefer: wanted.prefer,
-        newest: wanted.prefer.is_none(),
-        sticky: sticky(&wanted.reader, wanted.consumer.as_ref()),
-        records_max: wanted.records_max,
-        bytes_max: wanted.bytes_max,
-        ..Reading::of(&app, &topic, &call.cx)
-    };
-    Poll { app: &app, topic: &topic, wanted: &wanted, reading }.run().await
+    let (topic, filled) = poll::run(&app, &call.cx, &wanted).await?;
+    Ok(respond(&topic, app.id, filled, &wanted))
 }
 
 fn wanted(call: &Call) -> ServiceResult<PollOptions> {
@@ -174,107 +107,9 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
     })
 }
 
-/// One poll on its way.
-struct Poll<'a> {
-    app: &'a App,
-    topic: &'a Topic,
-    wanted: &'a PollOptions,
-    reading: Reading<'a>,
-}
-
-impl Poll<'_> {
-    async fn run(&self) -> ServiceResult<Response> {
-        let deadline = Instant::now() + self.wanted.timeout;
-        let group = matches!(self.wanted.reader, Reader::Group(_));
-        loop {
-            // A standby reads nothing, but must not stay in a group that it may no longer use.
-            self.reading.authorize()?;
-            let cursors = match self.cursors(deadline).await {
-                // Its reader goes on at another broker, as one that waits for records does.
-                Err(ServiceError(problem)) if problem.status == 503 && self.app.broker.is_stopping() => {
-                    vec![]
-                }
-                found => found?,
-            };
-            // A wait that outlasts the session would cost the reader its partitions.
-            let renew = Instant::now() + Duration::from_millis(GROUP_SESSION_MS / 3);
-            let mut until = if group { deadline.min(renew) } else { deadline };
-            if cursors.is_empty() {
-                until = until.min(Instant::now() + STANDBY_PAUSE);
-                tokio::time::sleep_until(until).await;
-                if Instant::now() >= deadline || self.app.broker.is_stopping() {
-                    return Ok(respond(self.topic, self.app.id, Filled::default(), self.wanted));
-                }
-                continue;
-            }
-            let filled = self.reading.pages(cursors, until).await?;
-            let pages = &filled.pages;
-            if let Some((_, page)) = pages.iter().find(|(_, page)| is_beyond(page.from, page.log_end)) {
-                return Err(beyond(&self.topic.name, page.partition, page.from, page.log_end));
-            }
-            let over = Instant::now() >= deadline || self.app.broker.is_stopping();
-            if over || pages.iter().any(|(_, page)| !page.is_empty()) {
-                return Ok(respond(self.topic, self.app.id, filled, self.wanted));
-            }
-        }
-    }
-
-    /// Returns where the reader stands, and takes or renews a group's membership on the way.
-    async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
-        let join = GroupRequest::Join {
-            reader: self.wanted.reader.clone(),
-            consumer: self.wanted.consumer.clone(),
-            topic: self.topic.id,
-            partitions: self.topic.partitions(),
-            standby: false,
-            held: self.wanted.member_epoch.map(|member_epoch| Held { member_epoch, owned: None }),
-            anew: false,
-            instance: self.wanted.instance.clone(),
-            session_ms: None,
-        };
-        let patience = deadline.max(Instant::now() + COORDINATOR_WAIT);
-        let given = self.wanted.from.all.is_some() && !matches!(self.wanted.reader, Reader::Group(_));
-        let reply = if given {
-            // Its position is only shown: without a coordinator it can be read all the same.
-            let until = Instant::now() + POSITION_WAIT;
-            let soon = tokio::time::timeout_at(until, self.app.broker.group(join, until)).await;
-            soon.unwrap_or(Err(GroupError::Unavailable)).or_else(|error| match error {
-                GroupError::Unavailable | GroupError::Unknown => Ok(self.nothing_finished()),
-                other => Err(group_error(&other)),
-            })?
-        } else {
-            self.app.group(join, patience).await?
-        };
-        let GroupReply::Joined { partitions, .. } = reply else { return Err(unexpected_reply()) };
-        if let Some(wanted) = self.wanted.partition
-            && !partitions.iter().any(|(partition, _)| *partition == wanted)
-        {
-            return Err(group_error(&GroupError::Fenced).partition(wanted));
-        }
-        let chosen =
-            partitions.into_iter().filter(|(no, _)| self.wanted.partition.is_none_or(|wanted| wanted == *no));
-        let cursor = |(partition, committed): (u32, i64)| {
-            let behind = u64::try_from(committed.saturating_add(1)).unwrap_or_default();
-            Cursor { partition, from: self.wanted.from.of(partition).unwrap_or(behind), committed }
-        };
-        Ok(chosen.map(cursor).collect())
-    }
-
-    fn nothing_finished(&self) -> GroupReply {
-        let partitions = (0..self.topic.partitions()).map(|partition| (partition, -1)).collect();
-        GroupReply::Joined {
-            member_epoch: 0,
-            partitions,
-            by_others: vec![],
-            positioned: vec![],
-            session_timeout_ms: GROUP_SESSION_MS,
-        }
-    }
-}
-
 /// Writes the answer, straight from frames.
 fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) -> Response {
-    let Filled { pages, bytes_max, lease } = filled;
+    let Filled { pages, bytes_max, lease, .. } = filled;
     let mut out = Vec::with_capacity(capacity(&pages, (wanted.records_max, bytes_max)));
     let replica = pages.iter().map(|(_, page)| page.replica).find(|replica| *replica != me).unwrap_or(me);
     write_polled(&mut out, topic.name.as_str(), replica, &pages, (wanted.records_max, bytes_max));
@@ -364,7 +199,7 @@ pub(crate) fn page_headers(page: &Page) -> [(&'static str, HeaderValue); 3] {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use pubsub_core::ids::LeaderEpoch;
+    use pubsub_core::ids::{LeaderEpoch, TopicId, TopicPartition};
     use pubsub_core::record::{BatchBuilder, ValueKind};
 
     fn page(
@@ -384,12 +219,13 @@ mod tests {
             partition,
             from,
             batches,
+            log_start: 0,
             high_watermark,
             log_end: 99,
             leader_epoch,
             replica: BrokerId(1),
         };
-        (Cursor { partition, from, committed: -1 }, page)
+        (Cursor::new(TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition }, from), page)
     }
 
     fn polled(pages: &[(Cursor, Page)], limits: (u32, usize)) -> Polled {
@@ -434,15 +270,5 @@ mod tests {
     fn nothing_to_read_is_an_answer_too() {
         let polled = polled(&[], (5, POLL_BYTES_MAX));
         assert_eq!((polled.records.len(), polled.committed, polled.next_offset), (0, -1, 0));
-    }
-
-    #[test]
-    fn a_start_is_one_offset_or_one_for_each_partition() {
-        assert_eq!(From::parse("12").unwrap().of(5), Some(12));
-        let each = From::parse("0:12,3:7").unwrap();
-        assert_eq!((each.of(0), each.of(3), each.of(1)), (Some(12), Some(7), None));
-        for text in ["-1", "x", "0:", "1:2,", "1180591620717411303424"] {
-            assert_eq!(From::parse(text), None, "{text}");
-        }
     }
 }

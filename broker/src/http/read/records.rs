@@ -110,7 +110,7 @@ pub(crate) async fn records(
         whole_batches: form(&call.headers) == Form::Batches,
         ..Reading::of(&app, &topic, &call.cx)
     };
-    let cursor = Cursor { partition, from, committed: -1 };
+    let cursor = Cursor::new(tp, from);
     let (page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
     if form(&call.headers) != Form::Batches && is_beyond(page.from, page.log_end) {
         return Err(beyond(&topic.name, partition, page.from, page.log_end));

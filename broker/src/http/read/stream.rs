@@ -3,26 +3,27 @@
 //! A stream of a group is a member that polls: it joins, renews and commits as long-polling consumers do. Any broker
 //! serves it, reading from wherever the replicas are, so that a client can go on at any other.
 
-mod follower;
-mod member;
 mod write;
 
 use crate::http::serve::query::Query;
 use crate::http::serve::sse::{events, is_event_source, or_come_back};
 use crate::http::serve::{App, Call, Segments};
+use crate::service::Service;
 use crate::service::coordinator::{instance, reader};
 use crate::service::error::{ServiceError, ServiceResult};
-use crate::service::fetch::{beyond, is_beyond};
+use crate::service::memory::Pieces;
+use crate::service::stream::{Event, Follower, StreamOptions};
 use crate::service::topics::Topic;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
-use follower::Follower;
+use tokio::time::Instant;
+
 use futures::StreamExt;
 use http::{HeaderMap, Method};
 use pubsub_core::group::Reader;
 use pubsub_core::group::stream::{Commits, EventId};
-use pubsub_core::ids::{ConsumerId, GroupId, TopicPartition};
+use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::STREAM_PIECE_BYTES;
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::Problem;
@@ -30,24 +31,6 @@ use std::convert::Infallible;
 
 /// Records of one piece.
 const RECORDS: u32 = 500;
-
-/// What is to be followed.
-struct StreamOptions {
-    reader: Reader,
-    consumer: Option<ConsumerId>,
-    /// Which of the consumers of that name, if it says so.
-    instance: Option<String>,
-    /// What it was told last, if it was a member before.
-    member_epoch: Option<u64>,
-    /// The only partition; without it those that the reader may read.
-    only: Option<u32>,
-    start: Start,
-    commits: Commits,
-    /// The last event that the client has.
-    resumed: Option<EventId>,
-    /// Records of one piece, and about so many bytes.
-    limits: (u32, usize),
-}
 
 /// Streams a topic's records.
 ///
@@ -131,23 +114,50 @@ pub(super) async fn follow(
 }
 
 async fn open(app: App, topic: Topic, wanted: StreamOptions, call: Call) -> ServiceResult<Response> {
-    if let (Start::Offset(offset), Commits::Never, None) = (wanted.start, wanted.commits, &wanted.resumed) {
-        let partition = wanted.only.unwrap_or_default();
-        let tp = TopicPartition { topic: topic.id, partition };
-        // Asked for only where it may be so.
-        if is_beyond(offset, 0) {
-            let end = app.end_of(&topic, tp).await?;
-            if is_beyond(offset, end) {
-                return Err(beyond(&topic.name, partition, offset, end));
-            }
-        }
-    }
     let place = app.record_streams.enter()?;
-    let follower = Follower::open(app, topic, wanted, call.cx, place).await?;
-    let pieces = futures::stream::unfold(follower, async |mut follower| {
-        Some((futures::stream::iter(follower.next().await?), follower))
-    });
+    let (follower, change) = Follower::open(Service::clone(&app), topic, wanted, call.cx).await?;
+    let mut greeting = write::place_mark(&follower.stream);
+    if follower.is_member() {
+        greeting.extend(write::rebalance(follower.topic.name.as_str(), &follower.stream, change));
+    }
+    let pieces = futures::stream::unfold(
+        (follower, place, Some(greeting), false),
+        async |(mut follower, place, greeting, is_over)| {
+            if is_over || !place.keep() {
+                return None;
+            }
+            follower.stream.taken();
+            let (piece, is_over) = match greeting {
+                Some(greeting) => (greeting.into(), false),
+                None => match piece(&mut follower).await {
+                    Ok(Some(piece)) => (piece, false),
+                    Ok(None) => (write::come_back().into(), true),
+                    Err(error) => (write::failed(&error).into(), true),
+                },
+            };
+            follower.written_at = Instant::now();
+            Some((futures::stream::iter(piece), (follower, place, None, is_over)))
+        },
+    );
     Ok(events(Body::from_stream(pieces.flatten().map(Ok::<_, Infallible>))))
+}
+
+/// Returns the next events, as soon as there are any; `None` when the broker stops.
+async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
+    while let Some(event) = follower.next().await? {
+        let Follower { topic, stream, high_watermarks, wanted, .. } = follower;
+        return Ok(Some(match event {
+            Event::Rebalance(change) => write::rebalance(topic.name.as_str(), stream, change).into(),
+            Event::Control => write::control(topic.name.as_str(), stream, high_watermarks).into(),
+            Event::Records(filled) => {
+                match write::records(stream, &filled.pages, (wanted.limits.0, filled.bytes_max)) {
+                    piece if piece.is_empty() => continue,
+                    piece => filled.lease.send(piece),
+                }
+            }
+        }));
+    }
+    Ok(None)
 }
 
 /// Reads `Last-Event-ID`.

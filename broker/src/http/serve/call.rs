@@ -85,7 +85,7 @@ impl Call {
     /// Takes a request apart. Its body will need some of `memory`.
     pub(crate) fn of(request: Request, memory: &Memory) -> Self {
         let (mut head, body) = request.into_parts();
-        // The probe port authenticates nobody, so its requests have no permissions.
+        // A request that nothing has authenticated has no permissions.
         let cx = head.extensions.remove().unwrap_or(Context::new(Principal::Undecided, "http", None));
         // Below a nested router the target lacks its prefix; what is passed on needs none, the routes are the same.
         Self { method: head.method, uri: head.uri, headers: head.headers, cx, body, memory: memory.clone() }

@@ -2,64 +2,108 @@
 //!
 //! The watermarks of all partitions are probed first, which needs no memory. Then memory is reserved, and the partitions that have
 //! records are read in rotation until the response is full. A batch that does not fit is cached for the reader's next request.
+//! Each step takes one request per broker, however many partitions it serves.
 
-use super::{Cursor, RETRY_PAUSE, Reading, nobody};
+use super::{Cursor, Fetched, Reading, is_beyond, nobody};
 use crate::service::Service;
-use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::memory::{Lease, no_memory};
 use crate::service::page::{Indexed, Page};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::limits::POLL_PARTITIONS_MAX;
+use pubsub_core::control::image::Image;
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
+use pubsub_core::peer::{Fetch, FetchPartition};
+use pubsub_core::wire::error::ErrorCode;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Turn of waiting when there are more partitions than are waited on at once.
-const WINDOW_WAIT: Duration = Duration::from_millis(250);
-/// After this time a response with records is sent although further partitions have some: distant replicas add up.
-const FILL_TIME_MAX: Duration = Duration::from_millis(1_000);
+/// After this time a response with records is sent although further partitions have some.
+pub(super) const FILL_TIME_MAX: Duration = Duration::from_millis(1_000);
+/// Longest wait before grants and replicas are checked again.
+const SLICE: Duration = Duration::from_millis(2_000);
+/// Pause before the replicas of a partition that none served are tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Shortest wait that finds nothing. A broker that is stopping ends waits at once.
+const WAIT_MIN: Duration = Duration::from_millis(20);
 
 /// What was read for one response.
 #[derive(Default)]
 pub(crate) struct Filled {
-    /// In the order in which their records go into the response.
+    /// In the order in which their records go into the response. Pages for which it has no space are empty.
     pub(crate) pages: Vec<(Cursor, Page)>,
+    /// The partitions that could not be read.
+    pub(crate) failed: Vec<(Cursor, ServiceError)>,
     /// The size limit of the response, which is less than was wanted while memory is scarce.
     pub(crate) bytes_max: usize,
     pub(crate) lease: Lease,
+    /// Whether there are records, but there was no memory for them.
+    is_starved: bool,
 }
 
 /// A partition while a response is filled.
 struct Slot {
     cursor: Cursor,
-    /// Its watermarks and the records read so far; `None` if no replica responded.
+    /// Its watermarks and the records read so far.
     page: Option<Page>,
+    /// Why the last attempt failed.
+    error: Option<ServiceError>,
+    /// The replicas that have failed since the last pause.
+    failed_at: Vec<BrokerId>,
+    /// Whether those are all that there are.
+    is_exhausted: bool,
+    /// Whether the reader must hear of its page or error at once.
+    is_final: bool,
     /// A read found nothing below this offset, because compaction removed it; 0 if none came back empty.
     empty_below: Offset,
-    /// Whether it has records that the last attempt could not read.
-    is_unreadable: bool,
     /// When records were last added, counted within the response; 0 if none were.
     rank: usize,
 }
 
 impl Slot {
-    fn has_more(&self) -> bool {
-        self.page.as_ref().is_some_and(|page| page.end().max(self.empty_below) < page.high_watermark)
+    fn new(cursor: Cursor) -> Self {
+        let (is_exhausted, is_final) = (false, false);
+        Self {
+            cursor,
+            page: None,
+            error: None,
+            failed_at: vec![],
+            is_exhausted,
+            is_final,
+            empty_below: 0,
+            rank: 0,
+        }
     }
 
-    /// Takes the watermarks that a wait returned. Only a read moves a reader past offsets without records.
-    fn update(&mut self, mut probed: Page) {
-        if let Some(page) = self.page.as_ref().filter(|page| page.from < self.empty_below) {
-            probed.from = page.from;
-        }
-        self.page = Some(probed);
+    fn is_open(&self) -> bool {
+        !self.is_exhausted && !self.is_final
+    }
+
+    fn next_offset(&self) -> Offset {
+        self.page.as_ref().map_or(self.cursor.from, |page| page.end().max(page.from))
+    }
+
+    fn may_have_more(&self) -> bool {
+        let is_behind = |page: &Page| page.end().max(self.empty_below) < page.high_watermark;
+        self.is_open() && self.page.as_ref().is_none_or(is_behind)
     }
 
     fn has_records(&self) -> bool {
         self.page.as_ref().is_some_and(|page| !page.batches.is_empty())
+    }
+
+    fn fail(&mut self, replica: BrokerId, error: ServiceError) {
+        self.failed_at.push(replica);
+        // If no other replica serves, the corruption is what the consumer must hear.
+        if self.error.as_ref().is_none_or(|earlier| earlier.code() != ErrorCode::CorruptRecord) {
+            self.error = Some(error);
+        }
+    }
+
+    fn refuse(&mut self, error: ServiceError) {
+        (self.page, self.error, self.is_final) = (None, Some(error), true);
     }
 }
 
@@ -77,6 +121,7 @@ impl Space {
 
     /// Appends a page that continues that of a slot.
     fn add(&mut self, slot: &mut Slot, mut more: Page) {
+        slot.error = None;
         let (records, bytes) = more.size();
         if records == 0 {
             slot.empty_below = more.high_watermark;
@@ -101,60 +146,25 @@ impl Space {
     }
 }
 
+/// A broker, and the indices of the slots that it is asked for.
+type Share = (BrokerId, Vec<usize>);
+
 impl Reading<'_> {
-    /// Returns a page of every partition whose turn it is: at once if one has records, else when one has, or at `until`, or at the
-    /// end of the turn if not all partitions are waited on. Pages for which the response has no space are empty.
-    ///
-    /// # Errors
-    /// When no partition could be read, or there was no memory.
+    /// Returns a page or an error for every cursor: at once if one has records, else when one has, or at `until`, or when this
+    /// broker stops.
     ///
     /// # Cancel safety
     /// Safe: nothing is changed.
-    pub(crate) async fn pages(&self, mut cursors: Vec<Cursor>, mut until: Instant) -> ServiceResult<Filled> {
-        let now = Instant::now();
-        if cursors.len() > POLL_PARTITIONS_MAX {
-            until = until.min(now + WINDOW_WAIT);
-            let turn = self.turn(cursors.len());
-            cursors.rotate_left(turn);
-            cursors.sort_by_cached_key(|cursor| self.remainder(*cursor).is_none());
-            cursors.truncate(POLL_PARTITIONS_MAX);
-        }
-        // A partition that nobody serves must not delay the others.
-        let give_up = if cursors.len() == 1 { until.max(now + self.patience) } else { now };
-        let mut slots = Self { patience: give_up - now, ..*self }.probe(cursors).await?;
-        loop {
-            // Otherwise a refusal would pass for an unreadable partition, and be retried.
-            self.authorize()?;
-            let mut failure = None;
-            if slots.iter().any(Slot::has_more) {
-                let reserved =
-                    self.service.memory.reserve(self.cx.connection.as_ref(), self.bytes_max, until);
-                let (lease, bytes_max) = reserved.await.ok_or_else(no_memory)?;
-                failure = self.fill(&mut slots, bytes_max).await;
-                if slots.iter().any(Slot::has_records) {
-                    return self.finish(slots, bytes_max, lease);
-                }
-            }
-            let now = Instant::now();
-            let is_over = now >= until || self.service.broker.is_stopping();
-            match failure {
-                Some(error) if slots.iter().all(|slot| slot.is_unreadable || slot.page.is_none()) => {
-                    if now + RETRY_PAUSE >= give_up {
-                        return Err(error);
-                    }
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                // Unreadable partitions are tried again after a pause, which records elsewhere cut short.
-                Some(_) if !is_over => {
-                    let retry_at = until.min(now + RETRY_PAUSE);
-                    if !self.wait(&mut slots, retry_at).await? {
-                        tokio::time::sleep_until(retry_at).await;
-                    }
-                }
-                None if !is_over && self.wait(&mut slots, until).await? => {}
-                Some(_) | None => return self.finish(slots, self.bytes_max, Lease::default()),
-            }
-        }
+    pub(crate) async fn each(&self, cursors: Vec<Cursor>, until: Instant) -> Filled {
+        self.run(cursors, until, true).await
+    }
+
+    /// As [`Reading::each`], for a reader that does without the partitions that cannot be read now.
+    ///
+    /// # Errors
+    /// When no partition could be read, or there was no memory.
+    pub(crate) async fn pages(&self, cursors: Vec<Cursor>, until: Instant) -> ServiceResult<Filled> {
+        self.each(cursors, until).await.unless_failed()
     }
 
     /// As [`Reading::pages`] for one partition: returns its page, the size limit of the response, and the lease.
@@ -166,120 +176,304 @@ impl Reading<'_> {
         cursor: Cursor,
         until: Instant,
     ) -> ServiceResult<(Page, usize, Lease)> {
-        let Filled { mut pages, bytes_max, lease } = self.pages(vec![cursor], until).await?;
-        let (_, page) = pages.pop().ok_or_else(|| nobody(cursor.partition))?;
+        let Filled { mut pages, bytes_max, lease, .. } = self.pages(vec![cursor], until).await?;
+        let (_, page) = pages.pop().ok_or_else(|| nobody(cursor.at.partition))?;
         Ok((page, bytes_max, lease))
     }
 
-    /// Returns the watermarks of partitions, or an error if those of none are known.
-    async fn probe(&self, cursors: Vec<Cursor>) -> ServiceResult<Vec<Slot>> {
-        let (probing, now) = (Self { bytes_max: 0, ..*self }, Instant::now());
-        let probed = join_all(cursors.iter().map(|cursor| probing.find_page(*cursor, now))).await;
-        if let Some(Err(error)) = probed.last().filter(|_| probed.iter().all(Result::is_err)) {
-            return Err(error.clone());
-        }
-        let slot = |(cursor, page): (Cursor, ServiceResult<Page>)| Slot {
-            cursor,
-            page: page.ok(),
-            empty_below: 0,
-            is_unreadable: false,
-            rank: 0,
-        };
-        Ok(cursors.into_iter().zip(probed).map(slot).collect())
+    /// Returns the page of one partition, for a caller that needs little memory or has reserved it.
+    ///
+    /// # Errors
+    /// 503 if no replica serves it, after a moment of trying; 404 if the topic is gone.
+    pub(crate) async fn page(&self, cursor: Cursor, until: Instant) -> ServiceResult<Page> {
+        let reading = Self { whole_batches: true, ..*self };
+        let mut pages = reading.run(vec![cursor], until, false).await.unless_failed()?.pages;
+        pages.pop().map(|(_, page)| page).ok_or_else(|| nobody(cursor.at.partition))
     }
 
-    /// Waits until a partition has records, and returns whether one has. Only the error of a single partition is returned.
-    async fn wait(&self, slots: &mut [Slot], until: Instant) -> ServiceResult<bool> {
-        let waiting = Self { bytes_max: 0, newest: false, patience: Duration::ZERO, ..*self };
+    async fn run(&self, cursors: Vec<Cursor>, until: Instant, reserves: bool) -> Filled {
+        let mut slots: Vec<Slot> = cursors.into_iter().map(Slot::new).collect();
+        let give_up = until.max(Instant::now() + self.patience);
+        let mut filled = Filled { bytes_max: self.bytes_max, ..Filled::default() };
+        loop {
+            self.authorize(&mut slots);
+            if reserves {
+                self.probe(&mut slots).await;
+            }
+            if slots.iter().any(Slot::may_have_more) {
+                if reserves {
+                    let reserved =
+                        self.service.memory.reserve(self.cx.connection.as_ref(), self.bytes_max, until).await;
+                    filled.is_starved = reserved.is_none();
+                    (filled.lease, filled.bytes_max) = reserved.unwrap_or_default();
+                }
+                self.fill(&mut slots, filled.bytes_max).await;
+                if filled.is_starved || slots.iter().any(Slot::has_records) {
+                    break;
+                }
+                filled.lease = Lease::default();
+            }
+            let now = Instant::now();
+            let failed = slots.iter().filter(|slot| slot.is_exhausted).count();
+            let (is_over, wait_until) = match failed {
+                0 => (now >= until, until.min(now + SLICE)),
+                _ if failed < slots.len() => (now >= until, until.min(now + RETRY_PAUSE)),
+                _ => (now >= until && now + RETRY_PAUSE >= give_up, give_up.min(now + RETRY_PAUSE)),
+            };
+            if is_over || self.service.is_stopping() || slots.iter().any(|slot| slot.is_final) {
+                break;
+            }
+            self.wait(&mut slots, wait_until).await;
+            for slot in slots.iter_mut().filter(|slot| slot.is_exhausted) {
+                (slot.is_exhausted, slot.failed_at) = (false, vec![]);
+            }
+        }
+        self.authorize(&mut slots);
+        filled.with(slots)
+    }
+
+    /// Refuses the partitions that the caller may not read, or no longer.
+    fn authorize(&self, slots: &mut [Slot]) {
+        for topic in self.topics {
+            if let Err(denied) = self.cx.may_consume(topic.name.as_str(), self.group) {
+                let of_topic = slots.iter_mut().filter(|slot| slot.cursor.at.topic == topic.id);
+                of_topic.for_each(|slot| slot.refuse(denied.clone()));
+            }
+        }
+    }
+
+    /// Gets the watermarks that are missing, from one replica after the other.
+    async fn probe(&self, slots: &mut [Slot]) {
+        loop {
+            let shares = self.shares(slots, 0..slots.len(), |slot| slot.page.is_none());
+            if shares.is_empty() {
+                return;
+            }
+            let probes = shares.iter().map(|(replica, share)| {
+                let fetch = Fetch { newest: self.newest, ..self.request(slots, share, Slot::next_offset) };
+                self.service.fetch_at(*replica, fetch, false)
+            });
+            for (share, fetched) in shares.iter().zip(join_all(probes).await) {
+                self.note_watermarks(slots, share, fetched);
+            }
+        }
+    }
+
+    /// Waits until a partition has records, or something else changes.
+    async fn wait(&self, slots: &mut [Slot], until: Instant) {
+        let began = Instant::now();
+        // Rounded up, so that the time is over when the response comes.
+        let wait_ms = until.saturating_duration_since(began).as_micros().div_ceil(1_000);
+        let wait_ms = u64::try_from(wait_ms).unwrap_or(u64::MAX);
         let mut waits = FuturesUnordered::new();
-        for (index, slot) in slots.iter().enumerate().filter(|(_, slot)| !slot.is_unreadable) {
-            let from = slot.page.as_ref().map_or(slot.cursor.from, |page| page.from);
-            let cursor = Cursor { from: from.max(slot.empty_below), ..slot.cursor };
-            waits.push(async move { (index, waiting.find_page(cursor, until).await) });
+        for share in self.shares(slots, 0..slots.len(), |slot| slot.page.is_some()) {
+            let after_known = |slot: &Slot| slot.next_offset().max(slot.empty_below);
+            let fetch = Fetch { wait_ms, ..self.request(slots, &share.1, after_known) };
+            waits.push(async move { (self.service.fetch_at(share.0, fetch, false).await, share) });
         }
-        while let Some((index, probed)) = waits.next().await {
-            match probed {
-                Ok(page) => slots[index].update(page),
-                Err(error) if slots.len() == 1 => return Err(error),
-                Err(_) => {}
+        if waits.is_empty() {
+            return tokio::time::sleep_until(until).await;
+        }
+        while let Some((fetched, share)) = waits.next().await {
+            // A broker that stops gives its replicas up, which must not look like a failure to whoever waits here.
+            if self.service.is_stopping() {
+                return;
             }
-            if slots[index].has_more() {
-                return Ok(true);
+            self.note_watermarks(slots, &share, fetched);
+            let is_early = Instant::now() < until;
+            if share.1.iter().any(|index| slots[*index].may_have_more() || slots[*index].is_final) {
+                return;
+            } else if is_early {
+                return tokio::time::sleep_until(until.min(began + WAIT_MIN)).await;
             }
         }
-        Ok(false)
+    }
+
+    fn note_watermarks(&self, slots: &mut [Slot], (replica, share): &Share, fetched: Fetched) {
+        for (index, result) in fetched {
+            let slot = &mut slots[share[index]];
+            let before = slot.page.take();
+            match result {
+                Ok(mut page) => {
+                    // Only a read moves a reader past offsets without records.
+                    if let Some(before) = before.filter(|before| before.from < slot.empty_below) {
+                        page.from = before.from;
+                    }
+                    slot.is_final = self.is_misplaced(slot.cursor, &page);
+                    (slot.page, slot.error) = (Some(page), None);
+                }
+                Err(error) => slot.fail(*replica, error),
+            }
+        }
+    }
+
+    /// Returns whether a reader has nothing to wait for where it is.
+    fn is_misplaced(&self, cursor: Cursor, page: &Page) -> bool {
+        if !self.exact {
+            return is_beyond(page.from, page.log_end);
+        }
+        !cursor.is_in_log(page) || cursor.leader_epoch.is_some_and(|expected| expected != page.leader_epoch)
     }
 
     /// Reads until the response is full: first the cached rest of batches, then the partitions in rotation.
-    async fn fill(&self, slots: &mut [Slot], bytes_max: usize) -> Option<ServiceError> {
+    async fn fill(&self, slots: &mut [Slot], bytes_max: usize) {
         let mut space = Space { records: self.records_max.into(), bytes: bytes_max, additions: 0 };
-        for slot in slots.iter_mut() {
+        for slot in slots.iter_mut().filter(|slot| slot.is_open()) {
             if !space.is_full()
                 && let Some(page) = &slot.page
                 && let Some(rest) = self.remainder(slot.cursor).and_then(|cached| cached.continuing(page))
             {
                 self.service.broker.count_read(rest.size().0.min(space.records));
-                slot.is_unreadable = false;
                 space.add(slot, rest);
             }
         }
-        let mut unread: Vec<&mut Slot> = slots.iter_mut().filter(|slot| slot.has_more()).collect();
-        if unread.len() > 1 && !space.is_full() {
-            let turn = self.turn(unread.len());
-            unread.rotate_left(turn);
+        let mut unread: Vec<usize> = (0..slots.len()).filter(|index| slots[*index].may_have_more()).collect();
+        if !self.exact {
+            self.rotate(&mut unread);
         }
-        let (began, mut failure) = (Instant::now(), None);
-        for slot in unread {
-            if space.is_full() || (space.bytes < bytes_max && began.elapsed() > FILL_TIME_MAX) {
-                break;
+        let began = Instant::now();
+        while !unread.is_empty() {
+            let mut shares = self.shares(slots, unread.drain(..), |_| true);
+            if self.exact {
+                self.rotate(&mut shares);
             }
-            let Some(page) = &slot.page else { continue };
-            let reading = Self {
-                prefer: Some(page.replica),
-                newest: false,
-                patience: Duration::ZERO,
-                records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
-                bytes_max: space.bytes,
-                ..*self
-            };
-            let read = reading.find_page(Cursor { from: page.end(), ..slot.cursor }, began).await;
-            slot.is_unreadable = read.is_err() && !slot.has_records();
-            match read {
+            for share in shares {
+                if space.is_full() || (space.bytes < bytes_max && began.elapsed() > FILL_TIME_MAX) {
+                    return;
+                }
+                unread.extend(self.read(slots, share, &mut space).await);
+            }
+        }
+    }
+
+    /// Reads from one broker, and returns the slots that another one must be asked for.
+    async fn read(&self, slots: &mut [Slot], (replica, share): Share, space: &mut Space) -> Vec<usize> {
+        let known = slots[share[0]].page.as_ref().map(|page| page.replica);
+        let fetch = Fetch {
+            records_max: u32::try_from(space.records).unwrap_or(u32::MAX),
+            bytes_max: space.bytes,
+            newest: self.newest && known.is_none(),
+            ..self.request(slots, &share, Slot::next_offset)
+        };
+        let mut failed = Vec::new();
+        for (index, result) in self.service.fetch_at(replica, fetch, known == Some(replica)).await {
+            let slot = &mut slots[share[index]];
+            match result {
                 Ok(more) => {
                     let (records, bytes) = more.size();
                     // Records are larger in JSON than in a batch.
                     if !self.whole_batches && (records > space.records || bytes > space.bytes / 2) {
-                        self.service.pages.keep_last_batch(self.place(slot.cursor), &more);
+                        self.service.pages.keep_last_batch(slot.cursor.at, &more);
                     }
+                    slot.is_final = self.is_misplaced(slot.cursor, &more);
                     space.add(slot, more);
                 }
-                Err(error) => failure = Some(error),
+                Err(error) => {
+                    slot.fail(replica, error);
+                    failed.push(share[index]);
+                }
             }
         }
-        failure
+        failed
     }
 
-    fn finish(&self, mut slots: Vec<Slot>, bytes_max: usize, lease: Lease) -> ServiceResult<Filled> {
-        self.authorize()?;
-        slots.sort_by_key(|slot| slot.rank);
-        let readable = slots.into_iter().filter(|slot| !slot.is_unreadable);
-        let pages: Vec<_> = readable.filter_map(|slot| Some((slot.cursor, slot.page?))).collect();
-        lease.resize(pages.iter().map(|(_, page)| page.bytes()).sum());
-        Ok(Filled { pages, bytes_max, lease })
+    /// Groups the selected slots by the best replica that has not failed, in the order of their first slots.
+    fn shares(
+        &self,
+        slots: &mut [Slot],
+        order: impl Iterator<Item = usize>,
+        selects: impl Fn(&Slot) -> bool,
+    ) -> Vec<Share> {
+        let (image, mut shares) = (self.service.broker.image(), Vec::<Share>::new());
+        for index in order {
+            let slot = &mut slots[index];
+            if slot.is_open()
+                && selects(slot)
+                && let Some(replica) = self.route(image.as_deref(), slot)
+            {
+                match shares.iter_mut().find(|(known, _)| *known == replica) {
+                    Some((_, share)) => share.push(index),
+                    None => shares.push((replica, vec![index])),
+                }
+            }
+        }
+        shares
+    }
+
+    /// Returns the replica to ask next, or notes that there is none.
+    fn route(&self, image: Option<&Image>, slot: &mut Slot) -> Option<BrokerId> {
+        let at = slot.cursor.at;
+        let Some((image, entry)) = image.and_then(|image| Some((image, image.partition(at)?))) else {
+            let topic = self.topics.iter().find(|topic| topic.id == at.topic);
+            slot.refuse(topic_not_found(topic.map_or("", |topic| topic.name.as_str())));
+            return None;
+        };
+        let candidates =
+            self.candidates(image, entry, slot.cursor, slot.page.as_ref().map(|page| page.replica));
+        let next = candidates.into_iter().find(|replica| !slot.failed_at.contains(replica));
+        if next.is_none() {
+            let error = slot.error.get_or_insert_with(|| nobody(at.partition));
+            // An exact reader that is bound to this broker looks for the leader itself.
+            slot.is_final = self.exact && (self.only_here || error.0.status != 503);
+            slot.is_exhausted = true;
+        }
+        next
+    }
+
+    /// Returns a request for watermarks.
+    fn request(&self, slots: &[Slot], share: &[usize], from: impl Fn(&Slot) -> Offset) -> Fetch {
+        let partitions = share.iter().map(|index| &slots[*index]).map(|slot| FetchPartition {
+            partition: slot.cursor.at,
+            from: from(slot),
+            bytes_max: slot.cursor.bytes_max,
+        });
+        let (records_max, exact) = (self.records_max, self.exact);
+        Fetch {
+            partitions: partitions.collect(),
+            records_max,
+            bytes_max: 0,
+            wait_ms: 0,
+            newest: false,
+            exact,
+        }
     }
 
     /// Returns the cached batch that a reader has begun.
     fn remainder(&self, cursor: Cursor) -> Option<Arc<Indexed>> {
-        let cached = self.service.pages.find(self.place(cursor), cursor.from)?;
-        (cached.reach.start < cursor.from && !self.whole_batches).then_some(cached)
+        let cached = (!self.whole_batches).then(|| self.service.pages.find(cursor.at, cursor.from))??;
+        (cached.reach.start < cursor.from).then_some(cached)
     }
 
-    fn place(&self, cursor: Cursor) -> TopicPartition {
-        TopicPartition { topic: self.topic.id, partition: cursor.partition }
+    fn rotate<T>(&self, choices: &mut [T]) {
+        if choices.len() > 1 {
+            choices.rotate_left(usize::try_from(self.service.turn()).unwrap_or_default() % choices.len());
+        }
+    }
+}
+
+impl Filled {
+    fn with(mut self, mut slots: Vec<Slot>) -> Self {
+        slots.sort_by_key(|slot| slot.rank);
+        for Slot { cursor, page, error, .. } in slots {
+            match (page, error) {
+                (Some(page), error) if error.is_none() || !page.batches.is_empty() => {
+                    self.pages.push((cursor, page))
+                }
+                (_, error) => {
+                    self.failed.push((cursor, error.unwrap_or_else(|| nobody(cursor.at.partition))))
+                }
+            }
+        }
+        self.lease.resize(self.pages.iter().map(|(_, page)| page.bytes()).sum());
+        self
     }
 
-    fn turn(&self, choices: usize) -> usize {
-        usize::try_from(self.service.turn()).unwrap_or_default() % choices
+    fn unless_failed(mut self) -> ServiceResult<Self> {
+        match self.failed.pop() {
+            Some((_, error)) if self.pages.is_empty() => Err(error),
+            _ if self.is_starved => Err(no_memory()),
+            _ => Ok(self),
+        }
     }
 }
 

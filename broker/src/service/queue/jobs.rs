@@ -124,7 +124,7 @@ async fn page(
         bytes_max,
         ..Reading::of(&taking.service, &taking.topic, &taking.cx)
     };
-    let cursor = Cursor { partition: first.partition, from: first.offset, committed: -1 };
+    let cursor = Cursor::new(place, first.offset);
     let page = Arc::new(Indexed::from(reading.page(cursor, Instant::now() + PATIENCE).await.ok()?));
     if page.reach.end > last.saturating_add(1) {
         taking.service.pages.keep(place, &page);

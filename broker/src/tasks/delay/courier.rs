@@ -104,9 +104,9 @@ impl Courier {
     /// Returns how many publishes of the delivery are done; `None` if nobody knows of any.
     async fn publish(&mut self, delivery: &Delivery) -> Option<usize> {
         let Delivery { service, led, term, waiting } = delivery;
-        let waiting = read(&service.broker, led.0, waiting).await?;
-        let image = service.broker.image()?;
-        let metrics = &service.broker.inner.metrics;
+        let waiting = read(service.cluster_layer(), led.0, waiting).await?;
+        let image = service.cluster_layer().image()?;
+        let metrics = &service.cluster_layer().inner.metrics;
         let Some(topic) = Topic::of(&image, self.to.topic) else {
             // This broker may not have heard of the topic yet.
             let deleted = waiting.iter().take_while(|waiting| waiting.wait.known_at <= image.at);
@@ -122,7 +122,7 @@ impl Courier {
         let fitting = fitting(&waiting);
         let records: u64 = fitting.iter().map(|waiting| u64::from(waiting.records.count())).sum();
         // Whoever was replaced and does not know it would publish what its successor publishes too.
-        if term.is_cancelled() || !service.broker.leads(led.0, led.1).await {
+        if term.is_cancelled() || !service.cluster_layer().leads(led.0, led.1).await {
             return None;
         }
         let shares = shares(fitting, self.to.partition, topic.partitions());
@@ -183,7 +183,7 @@ async fn say_done(delivery: &Delivery, offsets: &[Offset]) {
     let Delivery { service, led, term, .. } = delivery;
     let mut tries_left = SAY_AFTER_TERM;
     while tries_left > 0 {
-        let topic = service.broker.image().and_then(|image| Topic::of(&image, led.0.topic));
+        let topic = service.cluster_layer().image().and_then(|image| Topic::of(&image, led.0.topic));
         if let Some(topic) = topic
             && service.append_internal(&topic, led.0.partition, done(offsets), PUBLISH).await.is_ok()
         {

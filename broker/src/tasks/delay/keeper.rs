@@ -65,12 +65,12 @@ impl Keeper {
     /// that earlier leaders left, and no record is published of which one of them has said that it is done.
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
         let (partition, leader_epoch) = led;
-        let mut view = service.broker.view(partition)?;
+        let mut view = service.cluster_layer().view(partition)?;
         let log_start = view.wait_for(|view| leads(view, leader_epoch)).await.ok()?.log_start;
-        let end = append(&service.broker, led, barrier()).await?.base_offset + 1;
+        let end = append(service.cluster_layer(), led, barrier()).await?.base_offset + 1;
         let (to_self, ended) = mpsc::channel(LATER_DELIVERIES_MAX);
         let term = CancellationToken::new();
-        let (shown, questions) = service.broker.inner.delayed.show(led);
+        let (shown, questions) = service.cluster_layer().inner.delayed.show(led);
         let mut keeper = Self {
             service: service.clone(),
             led,
@@ -100,7 +100,8 @@ impl Keeper {
     /// Learns what is committed below `end`. Records from before this term have waited already.
     async fn learn(&mut self, end: Offset, before_term: bool) -> Option<()> {
         while self.learned < end {
-            let batches = self.service.broker.read(self.led.0, self.learned, end, READ_BYTES).await.ok()?;
+            let batches =
+                self.service.cluster_layer().read(self.led.0, self.learned, end, READ_BYTES).await.ok()?;
             let (now, wall_ms) = (self.now(), before_term.then(crate::clock::wall_ms));
             for record in batches.iter().flat_map(Batch::records) {
                 if (self.learned..end).contains(&record.offset) {
@@ -126,7 +127,9 @@ impl Keeper {
                 match action {
                     Action::Deliver { to, waiting } => self.deliver(to, waiting),
                     Action::Move { waiting } => self.move_to_end(&waiting).await?,
-                    Action::Trim { to } => self.service.broker.trim(self.led.0, self.led.1, to).await,
+                    Action::Trim { to } => {
+                        self.service.cluster_layer().trim(self.led.0, self.led.1, to).await
+                    }
                 }
             }
             self.shown.set(self.later.waiting());
@@ -176,13 +179,15 @@ impl Keeper {
     /// Appends what waits again, behind everything else.
     async fn move_to_end(&self, offsets: &[Offset]) -> Option<()> {
         let mut moved = BatchBuilder::new();
-        for (offset, waiting) in offsets.iter().zip(read(&self.service.broker, self.led.0, offsets).await?) {
+        for (offset, waiting) in
+            offsets.iter().zip(read(self.service.cluster_layer(), self.led.0, offsets).await?)
+        {
             let since_ms = waiting.wait.since_ms.or(Some(waiting.timestamp_ms));
             let wait = Wait { since_ms, instead_of: Some(*offset), ..waiting.wait };
             push_wait(&mut moved, &wait, waiting.records.bytes());
         }
         let moved = moved.build(0, LeaderEpoch(0), 0).expect("it stays below the limits");
-        append(&self.service.broker, self.led, moved).await.map(drop)
+        append(self.service.cluster_layer(), self.led, moved).await.map(drop)
     }
 }
 

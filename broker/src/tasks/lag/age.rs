@@ -27,8 +27,8 @@ pub(crate) async fn ages(service: &Service, records: BTreeSet<(TopicPartition, O
 }
 
 async fn age(service: &Service, place: TopicPartition, offset: Offset) -> Option<u64> {
-    let topic = Topic::of(&*service.broker.image()?, place.topic)?;
-    let cursor = Cursor { partition: place.partition, from: offset, committed: -1 };
+    let topic = Topic::of(&*service.cluster_layer().image()?, place.topic)?;
+    let cursor = Cursor::new(place, offset);
     let page = Reading::of(service, &topic, &SYSTEM).page(cursor, Instant::now()).await.ok()?;
     let published_ms = page.records().next()?.timestamp_ms;
     Some(u64::try_from(crate::clock::wall_ms().saturating_sub(published_ms)).unwrap_or_default() / 1_000)

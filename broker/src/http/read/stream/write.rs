@@ -131,8 +131,18 @@ mod tests {
         }
         let batches = vec![builder.build(8, LeaderEpoch(3), 5).unwrap()];
         let (leader_epoch, replica) = (LeaderEpoch(3), BrokerId(1));
-        let page = Page { partition, from: 10, batches, high_watermark, log_end: 99, leader_epoch, replica };
-        (Cursor { partition, from: 10, committed: 9 }, page)
+        let page = Page {
+            partition,
+            from: 10,
+            batches,
+            log_start: 0,
+            high_watermark,
+            log_end: 99,
+            leader_epoch,
+            replica,
+        };
+        let at = pubsub_core::ids::TopicPartition { topic: TopicId(Uuid::nil()), partition };
+        (Cursor { committed: 9, ..Cursor::new(at, 10) }, page)
     }
 
     #[test]

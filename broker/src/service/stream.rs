@@ -1,19 +1,19 @@
-//! The loop of one stream: renew, commit, read, write, one piece at a time, as fast as the client takes them.
+//! The loop of one stream: renew, commit, read, one piece at a time, as fast as the client takes them.
 
-use super::{StreamOptions, write};
-use crate::http::read::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
-use crate::http::serve::App;
-use crate::http::serve::slots::Slot;
+mod member;
+
+use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::fetch::rotation::Filled;
-use crate::service::fetch::{Cursor, Reading, sticky};
-use crate::service::memory::Pieces;
+use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
+use crate::service::poll::{COORDINATOR_WAIT, STANDBY_PAUSE};
+
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::group::Reader;
-use pubsub_core::group::stream::{Commits, Rebalanced, Stream};
-use pubsub_core::ids::Offset;
+use pubsub_core::group::stream::{Commits, EventId, Rebalanced, Stream};
+use pubsub_core::ids::{ConsumerId, Offset, TopicPartition};
 use pubsub_core::limits::{GROUP_SESSION_MS, PUBLISH_TIMEOUT_MS_DEFAULT};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::ErrorCode;
@@ -33,37 +33,74 @@ const OPEN_WAIT: Duration = Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT);
 /// Pause before partitions that nobody serves, or whose start nobody says, are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
+/// What is to be followed.
+pub(crate) struct StreamOptions {
+    pub(crate) reader: Reader,
+    pub(crate) consumer: Option<ConsumerId>,
+    /// Which of the consumers of that name, if it says so.
+    pub(crate) instance: Option<String>,
+    /// What it was told last, if it was a member before.
+    pub(crate) member_epoch: Option<u64>,
+    /// The only partition; without it those that the reader may read.
+    pub(crate) only: Option<u32>,
+    pub(crate) start: Start,
+    pub(crate) commits: Commits,
+    /// The last event that the client has.
+    pub(crate) resumed: Option<EventId>,
+    /// Records of one piece, and about so many bytes.
+    pub(crate) limits: (u32, usize),
+}
+
+/// What a stream's client is sent next.
+pub(crate) enum Event {
+    /// A member's partitions have changed.
+    Rebalance(Rebalanced),
+    /// It is time to report its offsets.
+    Control,
+    /// Pages, maybe without records. The caller notes in [`Follower::stream`] which records it sends.
+    Records(Filled),
+}
+
 /// One stream.
-pub(super) struct Follower {
-    pub(super) app: App,
-    pub(super) topic: Topic,
-    pub(super) wanted: StreamOptions,
-    pub(super) stream: Stream,
+pub(crate) struct Follower {
+    service: Service,
+    pub(crate) topic: Topic,
+    pub(crate) wanted: StreamOptions,
+    pub(crate) stream: Stream,
     cx: Context,
-    high_watermarks: BTreeMap<u32, Offset>,
-    /// What comes before anything else.
-    greeting: Option<Vec<u8>>,
+    pub(crate) high_watermarks: BTreeMap<u32, Offset>,
     renew_at: Instant,
     session_ends: Instant,
-    /// When the last piece was written, and when the client was told last how far it is.
-    written_at: Instant,
+    /// When the last piece was written.
+    pub(crate) written_at: Instant,
+    /// When the client was told last how far it is.
     told_at: Instant,
-    over: bool,
-    place: Slot,
 }
 
 impl Follower {
-    /// Joins, and finds out where to begin.
+    /// Joins, and finds out where to begin. Returns the partitions that it gained.
     ///
     /// # Errors
-    /// 409, 404 or 503: see [`Self::ask`].
-    pub(super) async fn open(
-        app: App,
+    /// 401 or 403; 422 for an offset far past the end; 409, 404 or 503: see [`Self::ask`].
+    pub(crate) async fn open(
+        service: Service,
         topic: Topic,
         mut wanted: StreamOptions,
         cx: Context,
-        place: Slot,
-    ) -> ServiceResult<Self> {
+    ) -> ServiceResult<(Self, Rebalanced)> {
+        cx.may_consume(topic.name.as_str(), wanted.reader.group())?;
+        if let (Start::Offset(offset), Commits::Never, None) = (wanted.start, wanted.commits, &wanted.resumed)
+        {
+            let partition = wanted.only.unwrap_or_default();
+            let tp = TopicPartition { topic: topic.id, partition };
+            // Asked for only where it may be so.
+            if is_beyond(offset, 0) {
+                let end = service.end_of(&topic, tp).await?;
+                if is_beyond(offset, end) {
+                    return Err(beyond(&topic.name, partition, offset, end));
+                }
+            }
+        }
         let now = Instant::now();
         let id = wanted.resumed.take();
         let counted = id.as_ref().and_then(|id| id.partitions_of(topic.id));
@@ -75,90 +112,57 @@ impl Follower {
         let partitions = counted.or(known).unwrap_or(topic.partitions());
         let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
         let mut follower = Self {
-            app,
+            service,
             topic,
             wanted,
             stream,
             cx,
             high_watermarks: BTreeMap::new(),
-            greeting: None,
+
             renew_at: now,
             session_ends: now + OPEN_WAIT,
             written_at: now,
             told_at: now,
-            over: false,
-            place,
         };
         let change = follower.join().await?;
         follower.begin().await;
-        let mut greeting = write::place_mark(&follower.stream);
-        if follower.is_member() {
-            greeting.extend(write::rebalance(follower.topic.name.as_str(), &follower.stream, change));
-        }
-        follower.greeting = Some(greeting);
-        Ok(follower)
+        Ok((follower, change))
     }
 
-    fn is_member(&self) -> bool {
+    pub(crate) fn is_member(&self) -> bool {
         matches!(self.wanted.reader, Reader::Group(_))
     }
 
-    /// Returns the next piece; `None` when the stream is over.
-    pub(super) async fn next(&mut self) -> Option<Pieces> {
-        if self.over || !self.place.keep() {
-            return None;
+    /// Returns the next event; `None` when the broker stops.
+    ///
+    /// # Errors
+    /// Why the stream ends.
+    pub(crate) async fn next(&mut self) -> ServiceResult<Option<Event>> {
+        if self.service.is_stopping() {
+            return Ok(None);
         }
-        self.stream.taken();
-        if let Some(greeting) = self.greeting.take() {
-            return Some(greeting.into());
-        }
-        let piece = match self.piece().await {
-            Ok(Some(piece)) => piece,
-            Ok(None) => {
-                self.over = true;
-                write::come_back().into()
-            }
-            Err(error) => {
-                self.over = true;
-                write::failed(&error).into()
-            }
-        };
-        self.written_at = Instant::now();
-        Some(piece)
-    }
-
-    /// Returns the next events, as soon as there are any; `None` when the broker stops.
-    async fn piece(&mut self) -> ServiceResult<Option<Pieces>> {
-        loop {
-            if self.app.broker.is_stopping() {
-                return Ok(None);
-            }
-            self.cx.may_consume(self.topic.name.as_str(), self.wanted.reader.group())?;
-            if Instant::now() >= self.renew_at || self.stream.is_giving_up() {
-                let kept = self.commit().await?;
-                self.note(kept);
-                let change = self.join().await?;
-                self.begin().await;
-                if self.is_member() && change != Rebalanced::default() {
-                    return Ok(Some(write::rebalance(self.topic.name.as_str(), &self.stream, change).into()));
-                }
-            }
+        self.cx.may_consume(self.topic.name.as_str(), self.wanted.reader.group())?;
+        if Instant::now() >= self.renew_at || self.stream.is_giving_up() {
+            let kept = self.commit().await?;
+            self.note(kept);
+            let change = self.join().await?;
             self.begin().await;
-            if Instant::now() >= self.tell_at() {
-                self.told_at = Instant::now();
-                let name = self.topic.name.as_str();
-                return Ok(Some(write::control(name, &self.stream, &self.high_watermarks).into()));
-            }
-            // A record is on its way while those before it are committed.
-            let (pages, kept) = tokio::join!(self.read(), self.commit());
-            self.note(kept?);
-            let Filled { pages, bytes_max, lease } = pages?;
-            self.high_watermarks.extend(pages.iter().map(|(_, page)| (page.partition, page.high_watermark)));
-            let piece = write::records(&mut self.stream, &pages, (self.wanted.limits.0, bytes_max));
-            if !piece.is_empty() {
-                return Ok(Some(lease.send(piece)));
+            if self.is_member() && change != Rebalanced::default() {
+                return Ok(Some(Event::Rebalance(change)));
             }
         }
+        self.begin().await;
+        if Instant::now() >= self.tell_at() {
+            self.told_at = Instant::now();
+            return Ok(Some(Event::Control));
+        }
+        // A record is on its way while those before it are committed.
+        let (pages, kept) = tokio::join!(self.read(), self.commit());
+        self.note(kept?);
+        let filled = pages?;
+        self.high_watermarks
+            .extend(filled.pages.iter().map(|(_, page)| (page.partition, page.high_watermark)));
+        Ok(Some(Event::Records(filled)))
     }
 
     fn tell_at(&self) -> Instant {
@@ -173,7 +177,7 @@ impl Follower {
     /// Takes or renews the membership, on the topic as it is now.
     async fn join(&mut self) -> ServiceResult<Rebalanced> {
         let asked = Instant::now();
-        let image = self.app.image().await?;
+        let image = self.service.image().await?;
         self.topic =
             Topic::of(&image, self.topic.id).ok_or_else(|| topic_not_found(self.topic.name.as_str()))?;
         let held = self.stream.held();
@@ -188,17 +192,17 @@ impl Follower {
 
     /// Finds out where to begin in partitions of which nothing was finished. What nobody says now is asked again later.
     async fn begin(&mut self) {
-        let (app, topic, stream) = (&self.app, &self.topic, &self.stream);
+        let (service, topic, stream) = (&self.service, &self.topic, &self.stream);
         let found = join_all(stream.unplaced().into_iter().map(async |partition| {
             let start = if stream.is_newer(partition) { Start::Earliest } else { self.wanted.start };
             let found = match start {
                 Start::Earliest => Ok(0),
                 // Behind the end, a position would make its reader miss what comes.
                 Start::Offset(offset) if self.wanted.commits != Commits::Never => {
-                    app.find_offset(topic, partition, Start::Latest).await.map(|end| end.min(offset))
+                    service.find_offset(topic, partition, Start::Latest).await.map(|end| end.min(offset))
                 }
                 Start::Latest | Start::Offset(_) | Start::Timestamp(_) => {
-                    app.find_offset(topic, partition, start).await
+                    service.find_offset(topic, partition, start).await
                 }
             };
             (partition, found, start != Start::Earliest)
@@ -217,7 +221,10 @@ impl Follower {
         if !self.stream.unplaced().is_empty() {
             until = until.min(Instant::now() + RETRY_PAUSE);
         }
-        let cursor = |(partition, from, committed)| Cursor { partition, from, committed };
+        let cursor = |(partition, from, committed)| Cursor {
+            committed,
+            ..Cursor::new(TopicPartition { topic: self.topic.id, partition }, from)
+        };
         let cursors: Vec<Cursor> = self.stream.cursors().into_iter().map(cursor).collect();
         if cursors.is_empty() {
             self.pause(until).await;
@@ -228,7 +235,7 @@ impl Follower {
             sticky: sticky(&self.wanted.reader, self.wanted.consumer.as_ref()),
             records_max: self.wanted.limits.0,
             bytes_max: self.wanted.limits.1,
-            ..Reading::of(&self.app, &self.topic, &self.cx)
+            ..Reading::of(&self.service, &self.topic, &self.cx)
         };
         match reading.pages(cursors, until).await {
             Err(error) if passes(&error) => {
@@ -242,7 +249,7 @@ impl Follower {
     async fn pause(&self, until: Instant) {
         tokio::select! {
             () = tokio::time::sleep_until(until) => {}
-            () = self.app.broker.stopping() => {}
+            () = self.service.stopping() => {}
         }
     }
 }

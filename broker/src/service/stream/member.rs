@@ -1,9 +1,9 @@
 //! What a stream says to the coordinator: it joins, renews and commits as consumers that poll do.
 
-use super::follower::Follower;
-use crate::http::read::poll::COORDINATOR_WAIT;
+use super::Follower;
 use crate::service::coordinator::unexpected_reply;
 use crate::service::error::ServiceResult;
+use crate::service::poll::COORDINATOR_WAIT;
 use futures::future::join_all;
 use pubsub_core::group::stream::{Commits, Readable};
 use pubsub_core::group::{GroupReply, GroupRequest, Held, Reader};
@@ -43,7 +43,7 @@ impl Follower {
             session_ms: None,
         };
         let reply = loop {
-            match self.app.group(join.clone(), until).await {
+            match self.service.group(join.clone(), until).await {
                 // Who joins twice is in once.
                 Err(error) if error.code() == ErrorCode::OutcomeUnknown && Instant::now() < until => {
                     tokio::time::sleep(ASK_AGAIN).await;
@@ -85,7 +85,7 @@ impl Follower {
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.instance.clone(),
             };
-            (partition, offset, self.app.group(request, until).await)
+            (partition, offset, self.service.group(request, until).await)
         };
         let mut kept = vec![];
         for (partition, offset, outcome) in join_all(self.stream.due().into_iter().map(commit)).await {

@@ -1,0 +1,139 @@
+//! Brokers of 0.2.0 read plain batches through the HTTP route of one partition, and stored ones through Kafka's requests.
+
+use super::{records, send};
+use crate::kafka::fetch::{fetched, listed};
+use crate::peer::link::{LinkError, Links};
+use crate::service::Service;
+use crate::service::context::SYSTEM;
+use crate::service::fetch::nobody;
+use crate::service::topics::Topic;
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{select_all, try_join_all};
+use pubsub_core::control::image::Image;
+use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicPartition};
+use pubsub_core::kafka::Code;
+use pubsub_core::kafka::answers::Fetched;
+use pubsub_core::kafka::requests::FetchFrom;
+use pubsub_core::peer::{Fetch, FetchPartition, PageHead};
+use pubsub_core::record::Batch;
+use pubsub_core::wire::client::{
+    AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER,
+};
+use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::link::{KafkaRequest, Kind, read_fetched, write_fetched, write_head};
+use serde_json::Value;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A [`pubsub_core::peer::FetchedPartition`] and its batches.
+type Part = (usize, Result<PageHead, Box<Problem>>, Bytes);
+
+/// Sends a fetch to a broker of 0.2.0, and returns the response as a newer broker would encode it.
+pub(super) async fn ask(
+    links: &Links,
+    to: BrokerId,
+    fetch: &Fetch,
+    image: &Image,
+    timeout: Duration,
+) -> Result<Bytes, LinkError> {
+    let plain = async |index: usize| {
+        let FetchPartition { partition, from, .. } = fetch.partitions[index];
+        let Fetch { records_max, bytes_max, wait_ms, .. } = *fetch;
+        let query =
+            format!("from={from}&max_records={records_max}&max_bytes={}&wait_ms={wait_ms}", bytes_max.max(1));
+        let mut head = records(image, partition, &query).ok_or(LinkError::Older)?;
+        head.headers.push(("accept".to_owned(), BATCH_MEDIA_TYPE.to_owned()));
+        head.headers.extend((!fetch.newest).then(|| (AS_IT_IS_HEADER.to_owned(), "1".to_owned())));
+        let response = send(links, to, (head, Value::Null), timeout).await?;
+        plain_part(fetch, index, &response).ok_or(LinkError::NoAnswer)
+    };
+    let indices = 0..fetch.partitions.len();
+    let parts = match fetch {
+        Fetch { exact: true, .. } => stored(links, to, fetch, timeout).await?,
+        Fetch { bytes_max: 1.., .. } => vec![plain(0).await?],
+        Fetch { wait_ms: 0, .. } => try_join_all(indices.map(plain)).await?,
+        _ => vec![select_all(indices.map(|index| plain(index).boxed())).await.0?],
+    };
+    let (heads, bodies): (Vec<_>, Vec<_>) =
+        parts.into_iter().map(|(index, head, body)| ((index, head), body)).unzip();
+    Ok([vec![write_head(&Ok::<_, ()>(heads))], bodies].concat().concat().into())
+}
+
+fn plain_part(fetch: &Fetch, index: usize, response: &http::Response<Bytes>) -> Option<Part> {
+    if !response.status().is_success() {
+        return Some((index, Err(serde_json::from_slice(response.body()).ok()?), Bytes::new()));
+    }
+    let number = |name| response.headers().get(name)?.to_str().ok()?.parse::<u64>().ok();
+    // It sends a batch although none is wanted.
+    let body = if fetch.bytes_max == 0 { Bytes::new() } else { response.body().clone() };
+    let first = Batch::decode(response.body().clone()).map_or(0, |first| first.base_offset());
+    let head = PageHead {
+        from: first.max(fetch.partitions[index].from),
+        log_start: 0,
+        high_watermark: number(HIGH_WATERMARK_HEADER)?,
+        log_end: number(LOG_END_HEADER)?,
+        leader_epoch: LeaderEpoch(number(LEADER_EPOCH_HEADER)?.try_into().ok()?),
+        bytes: body.len(),
+    };
+    Some((index, Ok(head), body))
+}
+
+async fn stored(
+    links: &Links,
+    to: BrokerId,
+    fetch: &Fetch,
+    timeout: Duration,
+) -> Result<Vec<Part>, LinkError> {
+    let wanted = fetch.partitions.iter().map(|wanted| {
+        let offset = i64::try_from(wanted.from).unwrap_or(i64::MAX);
+        let bytes_max = i32::try_from(wanted.bytes_max).unwrap_or(i32::MAX);
+        (wanted.partition, FetchFrom { leader_epoch: -1, offset, bytes_max })
+    });
+    // Its wait ends only with records.
+    let bytes_max = fetch.bytes_max.max(usize::from(fetch.wait_ms > 0));
+    let request = KafkaRequest::Fetch { wanted: wanted.collect(), bytes_max, wait_ms: fetch.wait_ms };
+    let body = serde_json::to_vec(&request).expect("plain data").into();
+    let response = links.ask(to, Kind::Kafka, [body, Bytes::new()], timeout).await?;
+    let all = read_fetched(response).filter(|all| all.len() == fetch.partitions.len());
+    // It returns no records for the partitions that it did not get to.
+    let read = all.ok_or(LinkError::NoAnswer)?.into_iter().enumerate();
+    let read = read.filter(|(_, fetched)| fetch.bytes_max == 0 || fetched.tells());
+    read.map(|(index, fetched)| stored_part(fetch, index, &fetched))
+        .collect::<Option<_>>()
+        .ok_or(LinkError::NoAnswer)
+}
+
+fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
+    let FetchPartition { partition, from, .. } = fetch.partitions[index];
+    let Fetched { log_start, high_watermark, .. } = *fetched;
+    let log_end = match fetched.code {
+        Code::None => high_watermark.max(from),
+        Code::OffsetOutOfRange => high_watermark,
+        _ => return Some((index, Err(nobody(partition.partition).0), Bytes::new())),
+    };
+    let mut body = Vec::new();
+    for batches in fetched.batches.iter().filter(|_| fetch.bytes_max > 0) {
+        Batch::of_fetched(batches)?.iter().for_each(|batch| body.extend_from_slice(batch.bytes()));
+    }
+    let (from, leader_epoch) = (from.max(log_start), LeaderEpoch::default());
+    let head = PageHead { from, log_start, high_watermark, log_end, leader_epoch, bytes: body.len() };
+    Some((index, Ok(head), body.into()))
+}
+
+/// Serves what a broker of 0.2.0 asks for its Kafka clients, whom it has authorized.
+pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
+    let image = service.cluster_layer().image();
+    let topic = |at: TopicPartition| Topic::of(image.as_deref()?, at.topic);
+    match request {
+        KafkaRequest::Fetch { wanted, bytes_max, wait_ms } => {
+            let topics: Vec<Topic> = wanted.iter().filter_map(|(at, _)| topic(*at)).collect();
+            let until = Instant::now() + Duration::from_millis(wait_ms);
+            write_fetched(&fetched(service, &SYSTEM, (&topics, &wanted), bytes_max, until, true).await.0)
+        }
+        KafkaRequest::ListOffset(at, time) => {
+            let found = topic(at).map(|topic| (topic, at)).ok_or(Code::NotLeaderOrFollower);
+            serde_json::to_vec(&listed(service, &SYSTEM, found, time, true).await).expect("plain data")
+        }
+    }
+}

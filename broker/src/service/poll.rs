@@ -1,0 +1,209 @@
+//! A poll: joining or renewing a group, and reading after the committed offsets.
+
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::coordinator::unexpected_reply;
+use crate::service::error::{ServiceError, ServiceResult, group as group_error};
+use crate::service::fetch::rotation::Filled;
+use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
+use crate::service::topics::Topic;
+use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
+use pubsub_core::ids::{BrokerId, ConsumerId, Offset, TopicPartition};
+use pubsub_core::limits::GROUP_SESSION_MS;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How often a standby asks whether a partition became free.
+pub(super) const STANDBY_PAUSE: Duration = Duration::from_millis(500);
+
+/// How long the group's coordinator may be away before a reader is told.
+pub(super) const COORDINATOR_WAIT: Duration = Duration::from_millis(1_000);
+
+/// How long a position that is only shown is waited for.
+const POSITION_WAIT: Duration = Duration::from_millis(250);
+
+/// Where a reader wants to start, instead of behind what it has finished.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct From {
+    all: Option<Offset>,
+    each: BTreeMap<u32, Offset>,
+}
+
+impl From {
+    /// Reads `12` (every partition) or `0:12,3:7`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        if let Ok(all) = text.parse() {
+            return Some(Self { all: Some(all), each: BTreeMap::new() });
+        }
+        let pairs = text.split(',').map(|pair| {
+            let (partition, offset) = pair.split_once(':')?;
+            Some((partition.parse().ok()?, offset.parse().ok()?))
+        });
+        Some(Self { all: None, each: pairs.collect::<Option<_>>()? })
+    }
+
+    fn of(&self, partition: u32) -> Option<Offset> {
+        self.each.get(&partition).copied().or(self.all)
+    }
+}
+
+/// The parameters of a poll.
+pub(crate) struct PollOptions {
+    pub(crate) topic: String,
+    pub(crate) partition: Option<u32>,
+    pub(crate) reader: Reader,
+    pub(crate) consumer: Option<ConsumerId>,
+    pub(crate) instance: Option<String>,
+    pub(crate) member_epoch: Option<u64>,
+    pub(crate) from: From,
+    pub(crate) records_max: u32,
+    pub(crate) bytes_max: usize,
+    pub(crate) timeout: Duration,
+    pub(crate) prefer: Option<BrokerId>,
+}
+
+/// Returns what a reader has not read yet, as soon as there is something.
+pub(crate) async fn run(
+    service: &Service,
+    cx: &Context,
+    wanted: &PollOptions,
+) -> ServiceResult<(Topic, Filled)> {
+    cx.may_consume(&wanted.topic, wanted.reader.group())?;
+    let topic = service.topic(cx, &wanted.topic).await?;
+    if let Some(partition) = wanted.partition {
+        topic.partition(partition)?;
+    } else if wanted.from.all.is_some_and(|offset| offset > 0) && topic.partitions() > 1 {
+        let count = topic.partitions();
+        let msg = format!(
+            "the topic has {count} partitions, each with its own offsets: specify one, or use partition:offset pairs"
+        );
+        return Err(ServiceError::field("value_error", &["query", "from_offset"], msg));
+    }
+    let reading = Reading {
+        group: wanted.reader.group(),
+        prefer: wanted.prefer,
+        newest: wanted.prefer.is_none(),
+        sticky: sticky(&wanted.reader, wanted.consumer.as_ref()),
+        records_max: wanted.records_max,
+        bytes_max: wanted.bytes_max,
+        ..Reading::of(service, &topic, cx)
+    };
+    let filled = Poll { service, topic: &topic, wanted, reading }.run().await?;
+    Ok((topic, filled))
+}
+
+/// One poll on its way.
+struct Poll<'a> {
+    service: &'a Service,
+    topic: &'a Topic,
+    wanted: &'a PollOptions,
+    reading: Reading<'a>,
+}
+
+impl Poll<'_> {
+    async fn run(&self) -> ServiceResult<Filled> {
+        let deadline = Instant::now() + self.wanted.timeout;
+        let group = matches!(self.wanted.reader, Reader::Group(_));
+        loop {
+            // A standby reads nothing, but must not stay in a group that it may no longer use.
+            self.reading.cx.may_consume(self.topic.name.as_str(), self.reading.group)?;
+            let cursors = match self.cursors(deadline).await {
+                // Its reader goes on at another broker, as one that waits for records does.
+                Err(ServiceError(problem)) if problem.status == 503 && self.service.is_stopping() => {
+                    vec![]
+                }
+                found => found?,
+            };
+            // A wait that outlasts the session would cost the reader its partitions.
+            let renew = Instant::now() + Duration::from_millis(GROUP_SESSION_MS / 3);
+            let mut until = if group { deadline.min(renew) } else { deadline };
+            if cursors.is_empty() {
+                until = until.min(Instant::now() + STANDBY_PAUSE);
+                tokio::time::sleep_until(until).await;
+                if Instant::now() >= deadline || self.service.is_stopping() {
+                    return Ok(Filled::default());
+                }
+                continue;
+            }
+            let filled = self.reading.pages(cursors, until).await?;
+            let pages = &filled.pages;
+            if let Some((_, page)) = pages.iter().find(|(_, page)| is_beyond(page.from, page.log_end)) {
+                return Err(beyond(&self.topic.name, page.partition, page.from, page.log_end));
+            }
+            let over = Instant::now() >= deadline || self.service.is_stopping();
+            if over || pages.iter().any(|(_, page)| !page.is_empty()) {
+                return Ok(filled);
+            }
+        }
+    }
+
+    /// Returns where the reader stands, and takes or renews a group's membership on the way.
+    async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
+        let join = GroupRequest::Join {
+            reader: self.wanted.reader.clone(),
+            consumer: self.wanted.consumer.clone(),
+            topic: self.topic.id,
+            partitions: self.topic.partitions(),
+            standby: false,
+            held: self.wanted.member_epoch.map(|member_epoch| Held { member_epoch, owned: None }),
+            anew: false,
+            instance: self.wanted.instance.clone(),
+            session_ms: None,
+        };
+        let patience = deadline.max(Instant::now() + COORDINATOR_WAIT);
+        let given = self.wanted.from.all.is_some() && !matches!(self.wanted.reader, Reader::Group(_));
+        let reply = if given {
+            // Its position is only shown: without a coordinator it can be read all the same.
+            let until = Instant::now() + POSITION_WAIT;
+            let soon = tokio::time::timeout_at(until, self.service.broker.group(join, until)).await;
+            soon.unwrap_or(Err(GroupError::Unavailable)).or_else(|error| match error {
+                GroupError::Unavailable | GroupError::Unknown => Ok(self.nothing_finished()),
+                other => Err(group_error(&other)),
+            })?
+        } else {
+            self.service.group(join, patience).await?
+        };
+        let GroupReply::Joined { partitions, .. } = reply else { return Err(unexpected_reply()) };
+        if let Some(wanted) = self.wanted.partition
+            && !partitions.iter().any(|(partition, _)| *partition == wanted)
+        {
+            return Err(group_error(&GroupError::Fenced).partition(wanted));
+        }
+        let chosen =
+            partitions.into_iter().filter(|(no, _)| self.wanted.partition.is_none_or(|wanted| wanted == *no));
+        let cursor = |(partition, committed): (u32, i64)| {
+            let behind = u64::try_from(committed.saturating_add(1)).unwrap_or_default();
+            let at = TopicPartition { topic: self.topic.id, partition };
+            Cursor { committed, ..Cursor::new(at, self.wanted.from.of(partition).unwrap_or(behind)) }
+        };
+        Ok(chosen.map(cursor).collect())
+    }
+
+    fn nothing_finished(&self) -> GroupReply {
+        let partitions = (0..self.topic.partitions()).map(|partition| (partition, -1)).collect();
+        GroupReply::Joined {
+            member_epoch: 0,
+            partitions,
+            by_others: vec![],
+            positioned: vec![],
+            session_timeout_ms: GROUP_SESSION_MS,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn a_start_is_one_offset_or_one_for_each_partition() {
+        assert_eq!(From::parse("12").unwrap().of(5), Some(12));
+        let each = From::parse("0:12,3:7").unwrap();
+        assert_eq!((each.of(0), each.of(3), each.of(1)), (Some(12), Some(7), None));
+        for text in ["-1", "x", "0:", "1:2,", "1180591620717411303424"] {
+            assert_eq!(From::parse(text), None, "{text}");
+        }
+    }
+}

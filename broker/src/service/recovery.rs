@@ -1,0 +1,70 @@
+//! Recovering a cluster after most voters lost their volumes.
+
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::describe::describe_broker;
+use crate::service::error::{ServiceResult, refusal};
+use pubsub_core::control::Refusal;
+use pubsub_core::ids::{At, BrokerId};
+use pubsub_core::wire::admin::{BrokerDescription, Remains, RemainsOfPartition};
+use std::collections::BTreeSet;
+use tokio::time::Instant;
+
+impl Service {
+    /// Returns the metadata and replicas that this broker still has.
+    ///
+    /// # Errors
+    /// 401 or 403; 409 if it has none, or is not the broker that was meant.
+    pub(crate) fn remains(&self, cx: &Context, broker_id: BrokerId) -> ServiceResult<Remains> {
+        self.authorize_recovery(cx, broker_id)?;
+        let Some(image) = self.broker.last_image() else {
+            let detail = format!("broker {broker_id} has no cluster metadata: its volume is new");
+            return Err(refusal(&Refusal::Conflict { detail }));
+        };
+        let partitions = image.partitions().map(|(at, topic, entry)| RemainsOfPartition {
+            topic: topic.name.to_string(),
+            partition: at.partition,
+            isr: entry.isr.clone(),
+            log_end: self.broker.last_end(at),
+        });
+        Ok(Remains {
+            broker_id,
+            controller_epoch: image.at.epoch,
+            version: image.at.version,
+            voters: image.voters.keys().copied().collect(),
+            addresses: image.brokers.values().map(|entry| entry.api_base.clone()).collect(),
+            partitions: partitions.collect(),
+        })
+    }
+
+    /// Makes this broker the only voter, and returns the first image in which it is.
+    ///
+    /// # Errors
+    /// 401 or 403; 409 if that is not needed, or it is not the broker that was meant.
+    pub(crate) async fn recover(
+        &self,
+        cx: &Context,
+        broker: BrokerId,
+        lost: BTreeSet<BrokerId>,
+        deadline: Instant,
+    ) -> ServiceResult<(At, BrokerDescription)> {
+        self.authorize_recovery(cx, broker)?;
+        tracing::warn!(?lost, "cluster recovery requested");
+        let founded = tokio::time::timeout_at(deadline, self.broker.found_anew(lost)).await;
+        let outcome = founded.unwrap_or(Err(Refusal::Unknown)).map_err(|refused| refusal(&refused));
+        cx.audit("cluster.recover", &broker.to_string(), outcome.as_ref().err());
+        let at = outcome?.at;
+        let described = describe_broker(self, &*self.known_here(at).await?, broker);
+        Ok((at, described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?))
+    }
+
+    /// Another broker than the one that was meant may respond at the same address.
+    fn authorize_recovery(&self, cx: &Context, broker: BrokerId) -> ServiceResult<()> {
+        cx.may_administer()?;
+        if broker == self.id {
+            return Ok(());
+        }
+        let detail = format!("this is broker {}: send the request to broker {broker}", self.id);
+        Err(refusal(&Refusal::Conflict { detail }))
+    }
+}
