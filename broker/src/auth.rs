@@ -190,7 +190,8 @@ impl Access {
         let mut signed_by = None;
         let (subject, ends) = if token.starts_with(TICKET_PREFIX) {
             let read = self.0.secret.as_ref().and_then(|secret| ticket::read(secret, token));
-            let why = "the ticket was not signed with this cluster's secret, or is truncated";
+            let why = "the ticket (a token from `pubsub token`, or a session cookie) was not signed with \
+                this cluster's secret, or is truncated";
             read.ok_or_else(|| Denied::Unknown(why.to_owned()))?
         } else if token.starts_with(TOKEN_PREFIX) {
             let digest = Sha256::digest(token.as_bytes());
@@ -250,7 +251,10 @@ impl Access {
     ) -> Result<T, Denied> {
         let decide = || match self.rights(subject) {
             rights if matches!(subject, Subject::Token(_)) && !rights.is_known() => {
-                Err(Denied::Unknown(format!("{subject} is not listed in any grant, or has expired")))
+                Err(Denied::Unknown(format!(
+                    "{subject} is not listed in any grant, or has expired: ask an \
+                    administrator to add the token's SHA-256 hash to a grant"
+                )))
             }
             rights => decide(rights),
         };
@@ -451,7 +455,11 @@ fn grant_for(subject: &Subject, what: What<'_>, allow: &str) -> String {
         What::Topic(name) => format!("topics [{}]", quoted(name)),
         What::Group(name) => format!("groups [{}]", quoted(name)),
         What::AllTopics => "topics [\"*\"]".to_owned(),
-        What::Cluster => return "only administrators may do this (PUBSUB_ADMINS, `pubsub token`)".to_owned(),
+        What::Cluster => {
+            return "only administrators may do this: use a service account listed in \
+            PUBSUB_ADMINS, or an administrator token from `pubsub token`"
+                .to_owned();
+        }
     };
     format!(
         "this requires a Grant with {who}, {names} and allow [{allow}] (without Kubernetes: `pubsub grant set`)"

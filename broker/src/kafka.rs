@@ -123,7 +123,10 @@ enum Ended {
     NotStored(String),
     #[error("the connection was lost")]
     Broken(#[from] std::io::Error),
-    #[error("the client did not read a response, and others needed its memory")]
+    #[error(
+        "the client did not read a response, and other requests needed the memory that the response \
+        held"
+    )]
     Stalled,
 }
 

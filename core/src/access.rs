@@ -203,10 +203,18 @@ impl Grant {
             return Some("the grant applies to nobody: set service_accounts or tokens".to_owned());
         }
         if self.allow.is_empty() || (self.topics.is_empty() && self.groups.is_empty()) {
-            return Some("the grant allows nothing: set topics or groups, and allow".to_owned());
+            return Some(
+                "the grant allows nothing: set topics or groups, and list the permitted actions in \
+                allow"
+                    .to_owned(),
+            );
         }
         if self.topics.is_empty() && self.allow == BTreeSet::from([Action::Publish]) {
-            return Some("publish does not apply to groups: set topics".to_owned());
+            return Some(
+                "the grant allows only publish, which does not apply to groups: set \
+                topics"
+                    .to_owned(),
+            );
         }
         None
     }

@@ -56,7 +56,10 @@ pub enum ImportError {
         error: BatchError,
     },
     /// Offsets overlap, decrease or are too large.
-    #[error("offsets must increase, from `from` to `end`, and stay below {OFFSET_END}")]
+    #[error(
+        "the offsets of the batches must increase, lie between the `from` and `end` parameters, and stay \
+        below {OFFSET_END}"
+    )]
     Offsets,
     /// A list has too many entries.
     #[error("one request can contain at most {most} {what}")]
@@ -189,7 +192,7 @@ impl Progress {
             ));
         }
         if self.group_id.is_none() && !(self.acknowledged.is_empty() && self.retries.is_empty()) {
-            return Err(ImportError::Invalid("acknowledged and retries require group_id"));
+            return Err(ImportError::Invalid("the fields acknowledged and retries require group_id"));
         }
         Ok(())
     }
@@ -359,7 +362,7 @@ impl DelayedImport {
                 || one.partition != to.partition
             {
                 return Err(ImportError::Invalid(
-                    "delayed batches must be uncompressed, under 4 MiB and for one partition",
+                    "delayed batches must be uncompressed, under 4 MiB and all for the same partition",
                 ));
             }
             let delay_ms =

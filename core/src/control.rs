@@ -353,7 +353,10 @@ pub enum Refusal {
     #[error("too many changes are pending, and nothing was changed; retry in a second")]
     Overloaded,
     /// The topic's leaders are not those any more that were asked whether it is empty. Definite: nothing was changed.
-    #[error("the leaders of topic {name} changed during the check")]
+    #[error(
+        "the leaders of topic {name} changed while the topic was being checked for records; nothing was \
+        deleted, try again"
+    )]
     LeadersMoved {
         /// Its name.
         name: TopicName,

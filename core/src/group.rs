@@ -228,10 +228,10 @@ pub enum GroupError {
     #[error("the group has reached its member limit")]
     Full,
     /// The member does not own the partition (any more).
-    #[error("the consumer does not own the partition in this group")]
+    #[error("the group has not assigned the partition to this consumer, or has reassigned it")]
     Fenced,
     /// Another instance joined under the member's name.
-    #[error("another consumer with the same name has replaced it in the group")]
+    #[error("another consumer with the same name has replaced this consumer in the group")]
     TakenOver,
     /// The commit took so long that a later one, further on, was kept before it.
     #[error("a later offset has already been committed")]
@@ -247,7 +247,8 @@ pub enum GroupError {
     ConsumerRequired,
     /// Members read the topic in order.
     #[error(
-        "the group has consumers that read this topic in order: use another group for the work queue, or wait until they have left"
+        "the group already reads this topic as a consumer group, so it cannot also use the topic as a work \
+         queue: use another group, or wait until the consumers have left"
     )]
     Polls,
     /// Workers take single records.

@@ -202,7 +202,12 @@ fn check_topic_name(kind: &'static str, text: &str) -> Result<(), InvalidName> {
     if fits && plain && text != "." && text != ".." {
         return Ok(());
     }
-    Err(refuse(kind, text, "use 1 to 249 letters, digits, '.', '_' or '-', and not '.' or '..' alone"))
+    Err(refuse(
+        kind,
+        text,
+        "use 1 to 249 letters, digits, '.', '_' or '-'; the names '.' and '..' are not \
+        allowed",
+    ))
 }
 
 fn check_free_name(kind: &'static str, text: &str) -> Result<(), InvalidName> {

@@ -184,7 +184,7 @@ pub enum AppendError {
         leader: Option<BrokerId>,
     },
     /// Fewer live in-sync replicas than `min_isr`. Definite: nothing was written.
-    #[error("{alive} of at least {min_isr} in-sync replicas are alive")]
+    #[error("too few in-sync replicas are alive: the partition has {alive}, and min_isr requires {min_isr}")]
     NotEnoughReplicas {
         /// Live in-sync replicas.
         alive: u32,
@@ -192,13 +192,13 @@ pub enum AppendError {
         min_isr: u32,
     },
     /// The log does not end where the publisher expects. Definite.
-    #[error("the log ends at {log_end}")]
+    #[error("the log ends at {log_end}, not at the offset that the request expected")]
     UnexpectedEnd {
         /// Where it ends.
         log_end: Offset,
     },
     /// An idempotent producer's records do not follow its last ones. Definite: nothing was written.
-    #[error("the producer's next sequence is {expected}")]
+    #[error("the records are out of order: the producer's next sequence is {expected}")]
     OutOfOrder {
         /// The sequence after the last one in the log; 4294967296 if this producer epoch has none left.
         expected: u64,
@@ -212,8 +212,10 @@ pub enum AppendError {
     /// The log holds later records of an idempotent producer's epoch, and these are not among those that are remembered:
     /// they were stored and forgotten, or the later ones overtook them. Nothing was written.
     #[error(
-        "later records of this producer are already stored: either the records in this request were stored earlier and their offsets are no longer known, \
-         or they were overtaken, because the first batch of an epoch must be acknowledged before the next is sent"
+        "later records of this producer are already stored: either this request is a duplicate whose offsets \
+         the broker no longer knows, or a later batch arrived first and these records were not stored; to \
+         prevent the second case, wait until the first batch of an epoch is acknowledged before sending the \
+         next"
     )]
     Duplicate,
     /// The storage takes no more. Definite.
@@ -226,7 +228,7 @@ pub enum AppendError {
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
     /// Too much is waiting; come back later. Definite. (Given by the shell.)
-    #[error("too many records are waiting")]
+    #[error("too many records are waiting to be written")]
     Overloaded,
     /// As many delayed records wait as their leader keeps. Definite. (Given by the shell.)
     #[error("too many delayed records are waiting")]

@@ -89,7 +89,7 @@ pub enum BatchError {
     #[error("the batch does not start with PSB1")]
     Magic,
     /// Checksum mismatch: the bytes changed after they were written.
-    #[error("the batch's checksum is {found:08x}, its header says {expected:08x}")]
+    #[error("the batch's checksum is {found:08x}, but its header says {expected:08x}")]
     Checksum {
         /// As computed.
         found: u32,
@@ -103,7 +103,10 @@ pub enum BatchError {
         frame: u32,
     },
     /// More records or bytes than `limits` allow, or none at all.
-    #[error("the batch holds {count} records in {length} bytes, outside the limits")]
+    #[error(
+        "the batch holds {count} records in {length} bytes, which is outside the limits: it is empty, or \
+        has too many records or bytes"
+    )]
     Limits {
         /// Records as counted.
         count: u32,

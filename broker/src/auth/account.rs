@@ -63,8 +63,12 @@ pub(super) fn read(
         json(claims).ok_or_else(unread)?,
         decoded(signature).ok_or_else(unread)?,
     );
-    let audience = audience
-        .ok_or_else(|| refused("service account tokens are not accepted here: set PUBSUB_AUDIENCE"))?;
+    let audience = audience.ok_or_else(|| {
+        refused(
+            "service account tokens are not accepted here: to accept them, set \
+            PUBSUB_AUDIENCE on the brokers",
+        )
+    })?;
     let keys = keys.and_then(|keys| keys["keys"].as_array()).ok_or(Denied::Undecided)?;
     let algorithm = head["alg"].as_str().unwrap_or_default();
     let meant = |key: &&Value| head["kid"].is_null() || key["kid"] == head["kid"];

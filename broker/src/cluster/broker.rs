@@ -393,12 +393,16 @@ impl Broker {
                 Some(controller) => {
                     format!("waiting to be registered by the controller, broker {controller}")
                 }
-                None => "waiting for a controller: a majority of the voters must be up".to_owned(),
+                None => "waiting for a controller: a majority of the voters (the brokers that elect the \
+                    controller) must be up"
+                    .to_owned(),
             });
         }
         self.caught_up()?;
         match status.awaits_vote {
-            true => Err("waiting to vote again: the volume is new, and the controller restores the vote in about 30 s".to_owned()),
+            true => Err("waiting to vote again: this broker has a new volume, so it cannot vote in \
+                controller elections until the controller restores its vote, in about 30 s"
+                .to_owned()),
             false => Ok(()),
         }
     }

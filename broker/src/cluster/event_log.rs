@@ -92,7 +92,8 @@ impl News {
                     "broker {broker} restarted with a different volume: it is copying all of its replicas again"
                 ))),
                 Event::BrokerRolledBack { broker } => lines.push(Line::Warn(format!(
-                    "broker {broker} runs on an older copy of its volume and no longer votes: give it an empty volume"
+                    "broker {broker} runs on an older copy of its volume and no longer votes in controller \
+                     elections: give the broker an empty volume"
                 ))),
                 Event::ControllerElected { broker, epoch } if *broker == me => {
                     lines.push(Line::Info(format!("this broker is now the controller, in epoch {epoch}")));

@@ -80,7 +80,14 @@ impl Meant {
 }
 
 pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
-    let fault = |_| ServiceError::field("int_parsing", &["path", "broker"], "use a broker's id");
+    let fault = |_| {
+        ServiceError::field(
+            "int_parsing",
+            &["path", "broker"],
+            "use a numeric broker id, as \
+        listed by GET /admin/brokers",
+        )
+    };
     Ok(BrokerId(text.parse().map_err(fault)?))
 }
 
@@ -89,11 +96,13 @@ pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
     patch, path = "/admin/topics/{name}", tag = "admin", request_body = AlterTopicRequest,
     params(
         ("name" = String, Path, description = "The topic's name"),
-        ("owner_uid" = Option<String>, Query, description = "Apply only if the topic has no owner or its owner has this `uid`"),
+        ("owner_uid" = Option<String>, Query, description = "Apply the change only if the topic has no \
+            `owner` (such as the Kubernetes resource that manages it), or if its owner has this `uid`"),
         ("take_ownership" = Option<bool>, Query, description = "Replace the current owner with the `owner` in the body"),
     ),
     responses(
-        (status = 200, description = "Committed by a majority and known to this broker", body = TopicAltered),
+        (status = 200, description = "The change is committed by a majority of the voting brokers, and has \
+            reached this broker", body = TopicAltered),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: a required broker cannot accept replicas now; TOPIC_OWNED: the topic has another \
             owner; TOO_FEW_BROKERS", body = Problem),

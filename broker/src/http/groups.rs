@@ -47,10 +47,12 @@ pub(crate) async fn unsubscribe(State(app): State<App>, call: Call) -> ServiceRe
 #[utoipa::path(
     post, path = "/commit", tag = "read", request_body = CommitRequest,
     responses(
-        (status = 200, description = "Durable on every in-sync replica", body = Committed),
+        (status = 200, description = "The offset is stored durably on every in-sync \
+            replica", body = Committed),
         (status = 400, description = "INVALID_OFFSET", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
-        (status = 409, description = "MEMBER_FENCED: the consumer does not own the partition", body = Problem),
+        (status = 409, description = "MEMBER_FENCED: the partition is not assigned to this \
+            consumer", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
     )
 )]

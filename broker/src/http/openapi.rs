@@ -19,7 +19,8 @@ use utoipa::OpenApi;
         description = "Publish, read and manage topics. Any broker serves any request.",
         contact(name = "The Pubsub maintainers"),
     ),
-    servers((url = "/v1", description = "This broker"), (url = "/", description = "This broker, with a version prefix")),
+    servers((url = "/v1", description = "This broker, with the version prefix"), (url = "/", description = "This broker, without the \
+        version prefix")),
     paths(
         crate::http::publish::publish,
         crate::http::read::records::records,

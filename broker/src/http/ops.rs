@@ -35,7 +35,8 @@ pub(crate) async fn readyz(State(app): State<App>) -> Response {
 }
 
 /// Returns cluster health. For probes, use `/livez` and `/readyz` instead.
-#[utoipa::path(get, path = "/healthz/cluster", tag = "operations", responses((status = 200, description = "`ok`, `degraded` or `down`, and why")))]
+#[utoipa::path(get, path = "/healthz/cluster", tag = "operations", responses((status = 200, description = "The \
+    cluster's status (`ok`, `degraded` or `down`) and the reasons for it")))]
 pub(crate) async fn cluster_health(State(app): State<App>, call: Call) -> ServiceResult<Json<Value>> {
     let monitor = app.monitor(&call.cx)?;
     let (image, status) = (app.image().await?, monitor.status());
@@ -145,8 +146,10 @@ fn unix_seconds() -> f64 {
 /// Returns metrics in the Prometheus text format, or as JSON on request.
 #[utoipa::path(
     get, path = "/metrics", tag = "operations",
-    params(("format" = Option<String>, Query, description = "`json`, as `Accept: application/json`")),
-    responses((status = 200, description = "Leases, partitions led, the gossip view, and counters",
+    params(("format" = Option<String>, Query, description = "Set to `json` to get the metrics as JSON; this \
+        has the same effect as `Accept: application/json`")),
+    responses((status = 200, description = "This broker's metrics, including consumer group assignments, the \
+        partitions that it leads, the state of each broker, and counters",
         content((String = "text/plain"), (serde_json::Value = "application/json"))))
 )]
 pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult<Response> {

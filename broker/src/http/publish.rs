@@ -46,13 +46,17 @@ use tokio::time::Instant;
             without a key"),
         ("delay_ms" = Option<u64>, Query, minimum = 0, maximum = 2592000000_u64, description = "Delay before the records can be read, in milliseconds, up to 30 days; 0 publishes immediately"),
         ("timeout_ms" = Option<u64>, Query, minimum = 1, maximum = 60000, description = "Timeout in milliseconds; default 10000"),
-        ("Pubsub-Expected-Offset" = Option<u64>, Header, description = "Publish only if the log ends at this offset; otherwise 412"),
+        ("Pubsub-Expected-Offset" = Option<u64>, Header, description = "Publish only if this is the offset \
+            that the partition's next record would get; otherwise the response is 412"),
         ("Producer-Id" = Option<String>, Header, description = "A UUID chosen by an idempotent producer; requires `Producer-Epoch` \
             and `Producer-Seq`. All records must go to one partition"),
-        ("Producer-Epoch" = Option<u16>, Header, description = "Start with 0; a higher epoch restarts the sequence and fences lower epochs"),
-        ("Producer-Seq" = Option<u32>, Header, description = "Sequence number of the first record in this partition. Records that \
-            are already stored return `duplicate`"),
-        ("Pubsub-Key" = Option<String>, Header, description = "Key of the record, for a body with one record; `Pubsub-Header-*` become its headers"),
+        ("Producer-Epoch" = Option<u16>, Header, description = "The idempotent producer's epoch; start with \
+            0. A higher epoch restarts the sequence numbers, and requests with a lower epoch are then \
+            rejected"),
+        ("Producer-Seq" = Option<u32>, Header, description = "Sequence number of the request's first record, \
+            counted per partition. If the records are already stored, the response has `duplicate` set"),
+        ("Pubsub-Key" = Option<String>, Header, description = "The record's key, if the body is a single \
+            record. Request headers named `Pubsub-Header-*` become the record's headers"),
     ),
     request_body(content(
         (pubsub_core::wire::client::PublishMany<'static> = "application/json"),
@@ -70,8 +74,10 @@ use tokio::time::Instant;
         (status = 413, description = "RECORD_TOO_LARGE, BODY_TOO_LARGE", body = Problem),
         (status = 415, description = "UNSUPPORTED_MEDIA_TYPE", body = Problem),
         (status = 422, description = "VALIDATION_FAILED, UNSUPPORTED", body = Problem),
-        (status = 503, description = "Definite, nothing was written: NOT_ENOUGH_REPLICAS, NOT_LEADER, OVERLOADED, UNAVAILABLE, BROKER_UNREACHABLE", body = Problem),
-        (status = 504, description = "Ambiguous: COMMIT_TIMEOUT, OUTCOME_UNKNOWN", body = Problem),
+        (status = 503, description = "Nothing was written: NOT_ENOUGH_REPLICAS, NOT_LEADER, OVERLOADED, \
+            UNAVAILABLE, BROKER_UNREACHABLE", body = Problem),
+        (status = 504, description = "The records may or may not be stored: COMMIT_TIMEOUT, \
+            OUTCOME_UNKNOWN", body = Problem),
         (status = 507, description = "STORAGE_FULL", body = Problem),
     )
 )]
@@ -115,7 +121,8 @@ pub(crate) async fn publish(
             at.batch(sent).await
         }
         Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => Err(unavailable(
-            "not all brokers can store an offset gap yet: an upgrade or restart is in progress",
+            "the batch marks an offset gap (offsets without records), which not all brokers can \
+                store yet: retry when the upgrade or restart has finished",
         )),
         Body::Batch { plain, .. } => at.batch(plain).await,
     }
@@ -145,8 +152,8 @@ fn build(builder: BatchBuilder) -> ServiceResult<Batch> {
     let (count, length) = (builder.count(), builder.len());
     builder.build(0, Default::default(), 0).map_err(|_| {
         let detail = format!(
-            "{count} records in {length} bytes for one partition; the limit per request is {BATCH_RECORDS_MAX} records and \
-             {BATCH_BYTES_MAX} bytes"
+            "the request has {count} records in {length} bytes for one partition; the limit per request is \
+             {BATCH_RECORDS_MAX} records and {BATCH_BYTES_MAX} bytes"
         );
         ServiceError::new(ErrorCode::RecordTooLarge, detail)
     })
@@ -187,7 +194,7 @@ impl Publish<'_> {
 
     async fn batch(&self, batch: Batch) -> ServiceResult<Response> {
         if self.producer.is_some() {
-            let msg = "a binary batch contains its own producer id: omit the header";
+            let msg = "a binary batch contains its own producer id: omit the Producer-Id header";
             return Err(ServiceError::field("value_error", &["header", PRODUCER_ID_HEADER], msg));
         }
         let count = batch.count();
@@ -320,7 +327,10 @@ impl Publish<'_> {
         if same {
             return Ok(());
         }
-        let msg = format!("{why}, but the records belong to several: specify one with ?partition=");
+        let msg = format!(
+            "{why}, but the records belong to several partitions: specify one with \
+            ?partition="
+        );
         Err(ServiceError::field("value_error", &["header", header], msg))
     }
 
@@ -331,8 +341,9 @@ impl Publish<'_> {
             return Ok(());
         }
         let msg = format!(
-            "these lines form {batches} batches, but only a producer's last {PRODUCER_BATCHES_MAX} are deduplicated: send fewer \
-             lines per request"
+            "the lines of this request would be stored as {batches} batches, but only a producer's last \
+             {PRODUCER_BATCHES_MAX} batches are deduplicated, so a retry would not be safe: send fewer lines \
+             per request"
         );
         Err(ServiceError::field("value_error", &["header", PRODUCER_SEQ_HEADER], msg))
     }
@@ -352,7 +363,8 @@ impl Publish<'_> {
         let first = u32::try_from(index).ok().and_then(|index| producer.first_sequence.checked_add(index));
         let last = first.and_then(|first| first.checked_add(builder.count().saturating_sub(1)));
         let (Some(first_sequence), Some(_)) = (first, last) else {
-            let msg = "this epoch has no sequence numbers left: restart at 0 with a higher epoch";
+            let msg = "this producer epoch has no sequence numbers left: use a higher Producer-Epoch, and \
+                restart Producer-Seq at 0";
             return Err(ServiceError::field("value_error", &["header", PRODUCER_SEQ_HEADER], msg));
         };
         builder.producer(Producer { first_sequence, ..producer });

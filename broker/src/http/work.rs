@@ -19,7 +19,8 @@ use pubsub_core::wire::work::{AckRequest, Acked, TakeRequest, Taken};
     responses(
         (status = 200, description = "Records reserved for this worker, possibly none", body = Taken),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
-        (status = 409, description = "CONFLICT: on this topic the group is a consumer group, not a work queue", body = Problem),
+        (status = 409, description = "CONFLICT: the group reads this topic as a consumer group, so it cannot \
+            also use the topic as a work queue", body = Problem),
         (status = 422, description = "VALIDATION_FAILED; UNSUPPORTED: a broker still runs an older release", body = Problem),
         (status = 503, description = "UNAVAILABLE", body = Problem),
     )
@@ -35,9 +36,12 @@ pub(crate) async fn take(State(app): State<App>, call: Call) -> ServiceResult<Re
 #[utoipa::path(
     post, path = "/ack", tag = "work", request_body = AckRequest,
     responses(
-        (status = 200, description = "Durable on every in-sync replica. Repeating the request changes nothing", body = Acked),
+        (status = 200, description = "The changes are stored durably on every in-sync replica. Repeating the \
+            request changes nothing", body = Acked),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
-        (status = 409, description = "RECEIPT_EXPIRED, CONFLICT: on this topic the group is a consumer group, not a work queue", body = Problem),
+        (status = 409, description = "RECEIPT_EXPIRED: the receipts listed in `refused` are no longer valid; \
+            CONFLICT: the group reads this topic as a consumer group, so it cannot also use the topic as a \
+            work queue", body = Problem),
         (status = 422, description = "VALIDATION_FAILED; UNSUPPORTED: a broker still runs an older release", body = Problem),
     )
 )]

@@ -130,7 +130,15 @@ impl Conversation {
         let any =
             || leader.and_then(|leader| nodes.get(&leader)).or_else(|| nodes.get(&self.kafka.service.id));
         let found = self.kafka.outside.as_ref().or_else(any);
-        asked.answer(to, v, found.ok_or((Code::CoordinatorNotAvailable, "no broker is known yet")));
+        asked.answer(
+            to,
+            v,
+            found.ok_or((
+                Code::CoordinatorNotAvailable,
+                "the address of the group \
+            coordinator is not known yet; retry",
+            )),
+        );
     }
 
     fn join(&self, asked: &JoinGroup<'_>, mut to: Writer, v: i16) -> Result<Answer, Malformed> {

@@ -179,7 +179,8 @@ impl Kafka {
         let bytes = sizes.record_bytes_max;
         if bytes > most {
             let why = format!(
-                "a record has {bytes} bytes of key, headers and value; topic {topic} accepts at most {most}"
+                "a record has {bytes} bytes of key, headers and value; topic {topic} accepts at most {most} \
+                 (max_record_bytes)"
             );
             return Err(refused(Code::MessageTooLarge, why));
         }
@@ -187,8 +188,9 @@ impl Kafka {
             && !self.service.await_level(LARGE_KAFKA_LEVEL, Instant::now() + Duration::from_secs(2)).await
         {
             let why = format!(
-                "until all brokers are upgraded and the cluster reaches feature level {LARGE_KAFKA_LEVEL}, a batch has at most \
-                 {BATCH_RECORDS_MAX} records and {BATCH_BYTES_MAX} bytes: lower batch.size"
+                "the batch is too large: until all brokers are upgraded and the cluster reaches feature \
+                 level {LARGE_KAFKA_LEVEL}, a batch can have at most {BATCH_RECORDS_MAX} records and \
+                 {BATCH_BYTES_MAX} bytes: lower batch.size"
             );
             return Err(refused(Code::MessageTooLarge, why));
         }

@@ -121,7 +121,8 @@ pub(crate) fn authorize(
         None => return Ok(()),
     };
     let detail = format!(
-        "dead letters cannot be written to {to}: {reason}; set dead_letter_topic with a token that has the publish grant"
+        "dead letters cannot be written to {to}: {reason}; set the group's dead_letter_topic, using a token \
+         that is allowed to publish to the topic you choose"
     );
     Err(ServiceError::new(ErrorCode::Forbidden, detail))
 }

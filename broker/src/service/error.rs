@@ -160,12 +160,16 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
             refused
         }
         AppendError::ProducerFenced { .. } => {
-            let detail = format!("{text}; nothing was written; stop, or restart with a higher epoch");
+            let detail = format!(
+                "{text}; nothing was written; stop this producer, or restart it with a \
+                higher epoch"
+            );
             ServiceError::new(ErrorCode::ProducerFenced, detail)
         }
         AppendError::Duplicate => ServiceError::new(ErrorCode::DuplicateSequence, text),
         AppendError::StorageFull => {
-            let detail = "the leader's storage is full and nothing was written; free or add space";
+            let detail = "the leader's storage is full and nothing was written; free disk space on that \
+                broker, or enlarge its volume";
             ServiceError::new(ErrorCode::StorageFull, detail)
         }
         AppendError::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
@@ -203,7 +207,8 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
             let mut error = ServiceError::new(
                 ErrorCode::TopicOwned,
                 format!(
-                    "{text}; change {name} through its owner, or replace the owner with take_ownership=true"
+                    "{text}; change {name} through its owner (see the owner field of this error), or replace \
+                     the owner with take_ownership=true"
                 ),
             );
             error.0.owner = Some(owner.clone());
@@ -228,8 +233,10 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
     let text = error.to_string();
     match error {
         GroupError::Busy => {
-            let detail =
-                format!("Group already has an active consumer: {text}; subscribe with standby, or wait");
+            let detail = format!(
+                "Group already has an active consumer: {text}; set standby to true to wait for a \
+                    free partition, or retry later"
+            );
             ServiceError::new(ErrorCode::GroupBusy, detail).retry_after_ms(1_000)
         }
         GroupError::Full => ServiceError::new(ErrorCode::GroupBusy, text).retry_after_ms(1_000),

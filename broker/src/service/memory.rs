@@ -196,7 +196,7 @@ fn priority(connection: Option<&Connection>) -> Priority {
 /// Returns the error for a response that got no memory.
 pub(crate) fn no_memory() -> ServiceError {
     let detail =
-        "this broker's memory for responses is used by other readers; retry later or use another broker";
+        "this broker's memory for responses is used up by other readers; retry later or use another broker";
     ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
 }
 

@@ -19,7 +19,8 @@ const WITHIN: Duration = Duration::from_millis(2_000);
 /// Pause before replicas are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// What a parameter that holds a start takes, for whoever gave something else.
-const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or a time as in RFC 3339";
+const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
+    2026-05-01T09:00:00Z";
 
 /// Reads a start.
 ///
@@ -34,10 +35,11 @@ pub(crate) fn parse_start(text: &str) -> Result<Start, String> {
     if let Some(ms) = text.strip_prefix("timestamp:") {
         let ms = ms.parse().map_err(|_| STARTS)?;
         return match time_meant(i128::from(ms)) {
-            Some((unit, meant)) if unit != Unit::Milliseconds => {
-                Err(format!("that looks like {unit:?}, but milliseconds are expected: timestamp:{meant}")
-                    .to_lowercase())
-            }
+            Some((unit, meant)) if unit != Unit::Milliseconds => Err(format!(
+                "the timestamp appears to be in {unit:?}, but it must be in milliseconds since \
+                    1970: use timestamp:{meant}"
+            )
+            .to_lowercase()),
             Some(_) | None => Ok(Start::Timestamp(ms)),
         };
     }

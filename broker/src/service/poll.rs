@@ -76,7 +76,8 @@ pub(crate) async fn run(
     } else if wanted.from.all.is_some_and(|offset| offset > 0) && topic.partitions() > 1 {
         let count = topic.partitions();
         let msg = format!(
-            "the topic has {count} partitions, each with its own offsets: specify one, or use partition:offset pairs"
+            "the topic has {count} partitions, each with its own offsets: specify a partition, or use \
+             partition:offset pairs"
         );
         return Err(ServiceError::field("value_error", &["query", "from_offset"], msg));
     }

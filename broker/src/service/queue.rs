@@ -82,7 +82,8 @@ pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) ->
     let AckRequest { done, retry, dead, renew, back, reason, delay_ms, .. } = request;
     let verdicts = verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
     if verdicts.count() == 0 {
-        let msg = "list receipts under done, retry, dead, renew or back";
+        let msg = "the request has no receipts: list the receipt of each record that you took under done, \
+            retry, dead, renew or back";
         return Err(ServiceError::field("missing", &["body", "done"], msg));
     }
     let topic = service.user_topic(cx, &request.topic).await?;
@@ -93,7 +94,9 @@ pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) ->
     if !worked.refused.is_empty() {
         let count = worked.refused.len();
         let detail = format!(
-            "{count} of {said} receipts have expired (the record was redelivered or dead-lettered, the group was reset, or the topic was recreated): see refused; the others were applied"
+            "{count} of {said} receipts have expired (the record was redelivered or dead-lettered, the group \
+             was reset, or the topic was recreated): the refused field lists the expired receipts; all other \
+             receipts were applied"
         );
         let mut error = ServiceError::new(ErrorCode::ReceiptExpired, detail);
         error.0.refused = worked.refused.iter().map(Receipt::to_string).collect();
@@ -110,9 +113,14 @@ fn unsure(error: ServiceError) -> ServiceError {
 
 fn within(name: &str, number: Option<u64>, (least, most): (u64, u64)) -> ServiceResult<Option<u64>> {
     match number {
-        Some(number) if !(least..=most).contains(&number) => {
-            Err(ServiceError::field("value_error", &["body", name], format!("use {least} to {most}")))
-        }
+        Some(number) if !(least..=most).contains(&number) => Err(ServiceError::field(
+            "value_error",
+            &["body", name],
+            format!(
+                "use a number from {least} to \
+                {most}"
+            ),
+        )),
         number => Ok(number),
     }
 }

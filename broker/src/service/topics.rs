@@ -118,7 +118,8 @@ impl Service {
             let topic = self.topic_by_id(id).await.ok().filter(|topic| topic.name.as_str() == name);
             return topic.ok_or_else(|| {
                 unavailable(format!(
-                    "topic {name} was deleted or recreated, and brokers do not agree on it yet"
+                    "topic {name} was deleted or recreated, and the change has not reached every broker yet; \
+                     try again"
                 ))
             });
         }
@@ -138,7 +139,10 @@ impl Service {
         let told = |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
         let known = self.image_where(Instant::now() + IMAGE_WAIT, told).await;
         known.and_then(|image| Topic::of(&image, id)).ok_or_else(|| {
-            unavailable("the topic was deleted or recreated, and brokers do not agree on it yet")
+            unavailable(
+                "the topic was deleted or recreated, and the change has not reached every broker \
+                yet; try again",
+            )
         })
     }
 
@@ -149,7 +153,13 @@ impl Service {
     pub(crate) async fn user_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         let topic = self.topic(cx, name).await?;
         if topic.name.is_internal() {
-            return Err(ServiceError::new(ErrorCode::Unsupported, format!("topic {name} is internal")));
+            return Err(ServiceError::new(
+                ErrorCode::Unsupported,
+                format!(
+                    "topic {name} is internal, and this \
+                request is not supported for internal topics"
+                ),
+            ));
         }
         Ok(topic)
     }
@@ -182,7 +192,8 @@ impl Service {
         let known = self.image_where(until, |image| image.topic_by_name(&name).is_some()).await;
         known.and_then(|image| Topic::named(&image, &name)).ok_or_else(|| {
             unavailable(format!(
-                "topic {name} is not known to this broker, and the controller cannot confirm it now"
+                "topic {name} is not known to this broker, and the controller cannot confirm right now \
+                 whether the topic exists; try again"
             ))
         })
     }
@@ -204,8 +215,8 @@ impl Service {
         if self.await_level(QUEUES_LEVEL, Instant::now() + LEVEL_WAIT).await {
             return Ok(());
         }
-        let detail = "the first use of work queues and delays requires all brokers to be running, and ten minutes to have passed \
-            since the last one was upgraded";
+        let detail = "work queues and delays are not available yet: before their first use, all brokers must \
+            be running, and ten minutes must have passed since the last broker was upgraded";
         Err(ServiceError::new(ErrorCode::Unsupported, detail))
     }
 

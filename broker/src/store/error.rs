@@ -127,7 +127,8 @@ pub enum OpenError {
     },
     /// The volume is another broker's.
     #[error(
-        "{path} belongs to broker {found}, this is broker {expected}: check the data directory and the broker id"
+        "{path} belongs to broker {found}, but this is broker {expected}: check the data directory and the \
+         broker id"
     )]
     ForeignBroker {
         /// The data directory.
@@ -145,7 +146,8 @@ pub enum OpenError {
     },
     /// The file was written by a newer version.
     #[error(
-        "{path} has schema {found}, but this version supports up to {known}: run the newer version again"
+        "{path} has schema {found}, but this version supports up to {known}: run the newer Pubsub version \
+         that last used this volume"
     )]
     Newer {
         /// The file.
@@ -157,7 +159,8 @@ pub enum OpenError {
     },
     /// One of the volume's two files is missing or from another volume: its broker would be taken for a replica that it is not.
     #[error(
-        "{meta} and {records} are not from the same volume: restore the missing file, or move both away to join as an empty broker"
+        "{meta} and {records} are not from the same volume: restore the missing file, or move both files \
+         away so that this broker rejoins the cluster with no data"
     )]
     Torn {
         /// `meta.sqlite`.
@@ -167,8 +170,8 @@ pub enum OpenError {
     },
     /// One of the volume's two files is an older copy: its broker would be taken for a replica that holds more than it does.
     #[error(
-        "{meta} and {records} are from different points in time: restore the most recent file, or move both away to join as an \
-         empty broker"
+        "{meta} and {records} are from different points in time: restore the most recent file, or move both \
+         files away so that this broker rejoins the cluster with no data"
     )]
     OtherTimes {
         /// `meta.sqlite`.
@@ -195,7 +198,10 @@ pub enum OpenError {
         given: KeyIds,
     },
     /// What is stored contradicts itself.
-    #[error("{path} is corrupt at {partition}: {detail}; move the volume away to join as an empty broker")]
+    #[error(
+        "{path} is corrupt at {partition}: {detail}; replace the volume with an empty one, so that this \
+        broker rejoins the cluster with no data"
+    )]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -205,7 +211,10 @@ pub enum OpenError {
         detail: String,
     },
     /// The stored metadata image, or another promise, can't be read.
-    #[error("{path} is corrupt: {detail}; move the volume away to join as an empty broker")]
+    #[error(
+        "{path} is corrupt: {detail}; replace the volume with an empty one, so that this broker rejoins \
+        the cluster with no data"
+    )]
     Meta {
         /// The file.
         path: PathBuf,

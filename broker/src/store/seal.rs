@@ -38,7 +38,10 @@ impl fmt::Debug for StorageKey {
 
 /// Why a text is not a storage key. Holds nothing of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a storage key is 32 bytes in base64 (standard or URL-safe), as `openssl rand -base64 32` prints")]
+#[error(
+    "a storage key must be 32 bytes in base64 (standard or URL-safe): generate one with `openssl rand \
+    -base64 32`"
+)]
 pub struct InvalidKey;
 
 impl TryFrom<&str> for StorageKey {

@@ -72,7 +72,8 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
             } else {
                 tracing::warn!(
                     free_bytes,
-                    "the disk is nearly full: this broker refuses records, and others lead its partitions"
+                    "the disk is nearly full: this broker refuses records, and other brokers lead its \
+                     partitions"
                 );
             }
         } else if told.is_some_and(|told| told.elapsed() < SPACE_TOLD_AGAIN) {

@@ -55,7 +55,8 @@ fn make_room(
     if topic.name.is_internal() && rest > 0 {
         return Ok(Some(Op::SetTopicConfig { id, config: internal_settings(rest) }));
     }
-    let smaller = if most > factor { "remove a replica of it" } else { "lower its replication factor" };
+    let smaller =
+        if most > factor { "remove one of the topic's replicas" } else { "lower its replication factor" };
     Err(conflict(format!(
         "topic {} has {needed} replicas, but only {rest} live brokers would remain to hold them; {smaller} first, or add a broker",
         topic.name

@@ -23,7 +23,11 @@ pub(super) fn elect(
     let found = image.topic_by_name(name);
     let (topic, entry) = found.ok_or_else(|| Refusal::TopicNotFound { name: name.clone() })?;
     if partition.is_some_and(|partition| size(partition) >= entry.partitions.len()) {
-        return Err(invalid(format!("{name} has {} partition(s), counted from 0", entry.partitions.len())));
+        return Err(invalid(format!(
+            "no such partition: {name} has {} partition(s), counted from \
+            0",
+            entry.partitions.len()
+        )));
     }
     let mut ops = Vec::new();
     for (index, entry) in (0..).zip(&entry.partitions) {
@@ -61,7 +65,8 @@ fn member(
     match broker {
         None => Ok(None),
         Some(broker) => Err(conflict(format!(
-            "broker {broker} is not alive and in sync on partition {index}; choose one of {:?}",
+            "broker {broker} is not a live, in-sync replica of partition {index}; choose one of the brokers \
+             {:?}",
             entry.isr.iter().map(|id| id.0).collect::<Vec<_>>()
         ))),
     }

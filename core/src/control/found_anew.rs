@@ -58,7 +58,8 @@ impl Control {
         let left = accepted.voters.keys().filter(intact).filter(|id| !lost.contains(id)).count();
         if left * 2 > accepted.voters.len() {
             return Err(format!(
-                "{left} of {} voters are not lost: start them, and they will elect a controller",
+                "{left} of {} voters are not lost, which is a majority, so no recovery is needed: start \
+                 those brokers, and they will elect a controller",
                 accepted.voters.len()
             ));
         }

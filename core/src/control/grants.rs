@@ -51,7 +51,11 @@ pub(super) fn set_account_keys(image: &Image, keys: &Value) -> Result<Change, Re
     }
     check_level(image)?;
     if !keys["keys"].is_array() || keys.to_string().len() > KEYS_BYTES_MAX {
-        return Err(invalid("send the JSON of /openid/v1/jwks, an object with keys".to_owned()));
+        return Err(invalid(
+            "send the JSON that the Kubernetes API server returns for /openid/v1/jwks: an \
+            object with a keys array"
+                .to_owned(),
+        ));
     }
     Ok(change(vec![Op::SetAccountKeys { keys: keys.clone() }]))
 }

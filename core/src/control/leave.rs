@@ -157,7 +157,7 @@ impl Leaving<'_> {
             let away = self.replicas_away(image, topic, entry)?;
             let name = format!("{}/{}", topic.name, at.partition);
             Some(format!(
-                "without this broker, {name} has too few replicas in sync: waiting for {}",
+                "without this broker, {name} would have too few replicas in sync: waiting for {}",
                 named(&away)
             ))
         })
@@ -273,7 +273,7 @@ mod tests {
                 cluster(3, &[2, 3], &[]),
                 3,
                 vec![(1, Stays), (2, Stays)],
-                "orders/0 has too few replicas in sync: waiting for broker 1",
+                "orders/0 would have too few replicas in sync: waiting for broker 1",
             ),
             (
                 "the one that is behind goes",

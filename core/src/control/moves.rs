@@ -98,7 +98,7 @@ pub(super) fn reassign(
     for (partition, wanted) in moves {
         let present = entry.partitions.get(size(*partition)).ok_or_else(|| {
             invalid(format!(
-                "{name} has no partition {partition}, its last is {}",
+                "{name} has no partition {partition}; its last partition is {}",
                 entry.partitions.len() - 1
             ))
         })?;
@@ -262,7 +262,8 @@ pub(super) fn remove_replica(image: &Image, name: &TopicName, broker: BrokerId) 
         }
         if target(entry) == [broker] {
             return Err(conflict(format!(
-                "broker {broker} holds the only replica of partition {partition} of {name}; add another one first"
+                "broker {broker} holds the only replica of partition {partition} of {name}; add another \
+                 replica first"
             )));
         }
         if entry.leader == Some(broker) {
@@ -274,8 +275,8 @@ pub(super) fn remove_replica(image: &Image, name: &TopicName, broker: BrokerId) 
         let left = target(entry).into_iter().filter(|id| *id != broker).count();
         if left < floor && !entry.removing.contains(&broker) {
             return Err(conflict(format!(
-                "without broker {broker}, partition {partition} of {name} has {left} replica(s), fewer than min_isr {floor}: it \
-                 would refuse writes"
+                "without broker {broker}, partition {partition} of {name} would have {left} replica(s), \
+                 fewer than min_isr {floor}, and would refuse writes"
             )));
         }
         let mut next = entry.clone();
@@ -284,7 +285,8 @@ pub(super) fn remove_replica(image: &Image, name: &TopicName, broker: BrokerId) 
         }
         if next.isr.len() < entry.isr.len() && next.isr.len() < floor {
             return Err(conflict(format!(
-                "without broker {broker}, partition {partition} of {name} has fewer than min_isr in-sync replicas"
+                "without broker {broker}, partition {partition} of {name} would have fewer than min_isr \
+                 in-sync replicas"
             )));
         }
         ops.extend(changed(TopicPartition { topic, partition }, entry, next));

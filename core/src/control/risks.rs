@@ -64,10 +64,13 @@ impl Risks {
     pub fn warnings(&self) -> Vec<String> {
         let votes = self.without_vote.iter().map(|id| {
             let next = match self.regaining_vote.contains(id) {
-                true => "it will vote again in about 30 s",
+                true => "its vote will be restored in about 30 s",
                 false => "see \"A broker has no vote\" in the runbook",
             };
-            format!("broker {id} has no vote since its volume changed, so do not stop or replace another voter; {next}")
+            format!(
+                "broker {id} has no vote in controller elections because its volume changed, so do not \
+                stop or replace another voting broker; {next}"
+            )
         });
         let disks = self.disk_full.iter().map(|id| {
             format!("the disk of broker {id} is full, so it accepts no records; set a retention or enlarge the volume")

@@ -233,7 +233,10 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
         return Err(invalid(format!("replication_factor is {wanted}, use 1 to {REPLICATION_FACTOR_MAX}")));
     }
     if !(1..=wanted).contains(&floor) {
-        return Err(invalid(format!("min_isr is {floor}, use 1 to the replication factor {wanted}")));
+        return Err(invalid(format!(
+            "min_isr is {floor}, but must be between 1 and the replication factor, \
+            {wanted}"
+        )));
     }
     let most = u64::try_from(RECORD_BYTES_MAX).expect("a size fits 64 bits");
     if config.max_record_bytes.is_some_and(|bytes| !(1..=most).contains(&bytes)) {
@@ -244,7 +247,7 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
     for (name, kept) in [("retention_ms", config.retention_ms), ("retention_bytes", config.retention_bytes)] {
         if kept == Some(0) {
             return Err(invalid(format!(
-                "{name} is 0, which would keep nothing: use 1 or more, or null to keep all"
+                "{name} is 0, which would keep nothing: use 1 or more, or null for no limit"
             )));
         }
     }

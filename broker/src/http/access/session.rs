@@ -26,7 +26,8 @@ const LIFE: Duration = Duration::from_secs(8 * 3_600);
         ("to" = Option<String>, Query, description = "Permission to check: `publish`, `read` (default) or `manage`"),
     ),
     responses(
-        (status = 200, description = "This broker's view", body = Session),
+        (status = 200, description = "The caller's identity and grants, as known to this \
+            broker", body = Session),
         (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
@@ -44,7 +45,7 @@ pub(crate) async fn session(call: Call) -> ServiceResult<Json<Session>> {
     describe(&call.cx, topic, &permission).map(Json)
 }
 
-/// Sets a session cookie for a browser. It is valid for eight hours, or until the caller's grants are revoked.
+/// Sets a session cookie for a browser. The cookie is valid for eight hours, or until the caller's grants are revoked.
 #[utoipa::path(
     post, path = "/session", tag = "admin",
     responses((status = 200, description = "The session, with an HttpOnly cookie", body = Session))

@@ -39,7 +39,7 @@ struct Items {
     responses(
         (status = 200, description = "One result per topic, in request order; check the status of each", body = TopicsCreated),
         (status = 422, description = "VALIDATION_FAILED: the whole request is invalid", body = Problem),
-        (status = 503, description = "Definite, nothing was changed: UNAVAILABLE", body = Problem),
+        (status = 503, description = "UNAVAILABLE: nothing was changed", body = Problem),
         (status = 504, description = "Ambiguous: OUTCOME_UNKNOWN", body = Problem),
     )
 )]

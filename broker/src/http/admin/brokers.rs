@@ -20,7 +20,8 @@ use pubsub_core::wire::error::Problem;
     post, path = "/admin/brokers/{broker}/drain", tag = "admin",
     params(("broker" = u32, Path, description = "The broker's id")),
     responses(
-        (status = 200, description = "Committed; the broker's `state` becomes `drained` once it holds no replicas", body = BrokerDescription),
+        (status = 200, description = "The drain has started; the broker's `state` becomes `drained` once it \
+            holds no replicas", body = BrokerDescription),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
         (status = 409, description = "CONFLICT: a topic's replicas would not fit on the other brokers", body = Problem),
     )
@@ -70,7 +71,8 @@ async fn set_draining(
     post, path = "/admin/topics/{name}/elect", tag = "admin",
     params(
         ("name" = String, Path, description = "The topic's name"),
-        ("partition" = Option<u32>, Query, minimum = 0, maximum = 1000, description = "One partition; default: all"),
+        ("partition" = Option<u32>, Query, minimum = 0, maximum = 1000, description = "Elect a leader for \
+            this partition only; default: all partitions"),
         ("broker_id" = Option<u32>, Query, minimum = 0, description = "The broker to elect as leader"),
         ("unclean" = Option<bool>, Query, description = "Elect an out-of-sync replica for partitions without a leader: acknowledged \
             records are LOST"),
@@ -78,7 +80,8 @@ async fn set_draining(
     responses(
         (status = 200, description = "Committed", body = TopicDescription),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
-        (status = 409, description = "CONFLICT: no eligible replica is alive; unless the election is unclean, it must also be in sync", body = Problem),
+        (status = 409, description = "CONFLICT: no replica can be elected. The new leader must be alive and, \
+            unless `unclean` is set, in sync", body = Problem),
         (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]

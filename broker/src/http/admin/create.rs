@@ -27,28 +27,33 @@ use tokio::time::Instant;
         ("rf" = Option<u32>, Query, minimum = 1, maximum = 9, description = "Replication factor; default 3, or the number of brokers if fewer"),
         ("replication_factor" = Option<u32>, Query, minimum = 1, maximum = 9, description = "As `rf`"),
         ("owner_id" = Option<u32>, Query, minimum = 0, description = "Preferred leader of partition 0"),
-        ("retention_ms" = Option<u64>, Query, minimum = 1, description = "Delete records older than this"),
-        ("retention_bytes" = Option<u64>, Query, minimum = 1, description = "Delete the oldest records when a partition exceeds this size"),
+        ("retention_ms" = Option<u64>, Query, minimum = 1, description = "Delete records older than this \
+            many milliseconds"),
+        ("retention_bytes" = Option<u64>, Query, minimum = 1, description = "Delete the oldest records when \
+            a partition exceeds this many bytes"),
         ("compact" = Option<bool>, Query, description = "Keep only the newest record of each key"),
-        ("max_record_bytes" = Option<u64>, Query, minimum = 1, maximum = 1048576, description = "Refuse records larger than this; default 1048576"),
+        ("max_record_bytes" = Option<u64>, Query, minimum = 1, maximum = 1048576, description = "Refuse \
+            records larger than this many bytes; default 1048576"),
         ("compression" = Option<String>, Query, description = "Compression that the leader applies to uncompressed batches: `lz4`, \
             `zstd` or `none` (default)"),
         ("unclean_election" = Option<bool>, Query, description = "Elect an out-of-sync replica when no in-sync replica is alive: \
             acknowledged records are LOST"),
-        ("min_isr" = Option<u32>, Query, minimum = 1, maximum = 9, description = "Minimum number of in-sync replicas for a publish; \
-            default 2 if rf is 3 or more, otherwise 1"),
+        ("min_isr" = Option<u32>, Query, minimum = 1, maximum = 9, description = "Minimum number of in-sync \
+            replicas for a publish; default 2 if the replication factor is 3 or more, otherwise 1"),
         ("wait" = Option<String>, Query, description = "`ready`: respond once every partition has a leader and all replicas are in sync"),
         ("take_ownership" = Option<bool>, Query, description = "Replace the owner of an existing topic with the `owner` in the body"),
         ("timeout_ms" = Option<u64>, Query, minimum = 1, maximum = 60000, description = "Timeout in milliseconds; default 10000"),
     ),
     request_body(content = Option<CreateTopicRequest>, description = "Settings can be given in this body, as query parameters, or both"),
     responses(
-        (status = 200, description = "Committed by a majority and known to this broker", body = TopicCreated),
+        (status = 200, description = "The topic is committed by a majority of the voting brokers, and is \
+            known to this broker", body = TopicCreated),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
-        (status = 409, description = "TOPIC_EXISTS: with different partitions or settings; TOPIC_OWNED: the topic has another \
-            owner; TOO_FEW_BROKERS; CONFLICT: the requested leader is not alive", body = Problem),
+        (status = 409, description = "TOPIC_EXISTS: the topic exists with a different partition count or \
+            different settings; TOPIC_OWNED: the topic has another owner; TOO_FEW_BROKERS; CONFLICT: the \
+            requested leader is not alive", body = Problem),
         (status = 422, description = "VALIDATION_FAILED", body = Problem),
-        (status = 503, description = "Definite, nothing was changed: UNAVAILABLE", body = Problem),
+        (status = 503, description = "UNAVAILABLE: nothing was changed", body = Problem),
         (status = 504, description = "Ambiguous: OUTCOME_UNKNOWN", body = Problem),
     )
 )]

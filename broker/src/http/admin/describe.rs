@@ -106,7 +106,8 @@ pub(crate) async fn replicas(
 }
 
 /// Returns the current controller.
-#[utoipa::path(get, path = "/admin/leader", tag = "admin", responses((status = 200, description = "This broker's view", body = ControllerDescription)))]
+#[utoipa::path(get, path = "/admin/leader", tag = "admin", responses((status = 200, description = "The \
+    controller, as known to this broker", body = ControllerDescription)))]
 pub(crate) async fn controller(State(app): State<App>) -> Json<ControllerDescription> {
     Json(app.describe_controller())
 }

@@ -33,13 +33,15 @@ const LIFE: Duration = Duration::from_secs(600);
 
 /// Returns cluster events, as seen by this broker.
 ///
-/// A stream of server-sent events, or a list with `Accept: application/json`. Ids are specific to each broker: a client that
-/// resumes with another broker's id gets `event: reset`, followed by new events.
+/// The response is a stream of server-sent events, or a JSON list if you send `Accept: application/json`.
+/// Each broker has its own event ids. A client that resumes with an event id from another broker gets
+/// `event: reset`, followed by new events.
 #[utoipa::path(
     get, path = "/admin/events", tag = "admin",
     params(
-        ("after" = Option<String>, Query, description = "Continue after the event with this id; `0` starts at the oldest retained \
-            event. By default a stream starts now, and a list returns the newest events"),
+        ("after" = Option<String>, Query, description = "Continue after the event with this id; `0` starts \
+            at the oldest retained event. If omitted, a stream sends only new events, and a JSON list \
+            contains the newest events"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of events in a list; default 100"),
         ("Last-Event-ID" = Option<String>, Header, description = "Overrides `after`; browsers send it when they reconnect"),
     ),
@@ -109,7 +111,8 @@ async fn stream(app: App, cx: Context, from: Option<GoOn>) -> ServiceResult<Resp
 fn reset_event(list: &EventList) -> String {
     let data = serde_json::json!({
         "broker_id": list.broker_id,
-        "reason": "the events after this id are not available on this broker: reload the full state",
+        "reason": "this broker does not have the events after the requested id, so you may have missed some: \
+            fetch the current cluster state again",
     });
     format!("event: reset\nid: {}\ndata: {data}\n\n", list.last_id)
 }

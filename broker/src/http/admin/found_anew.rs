@@ -16,7 +16,8 @@ use pubsub_core::wire::error::Problem;
     params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
     responses(
         (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = Remains),
-        (status = 409, description = "CONFLICT: the id is that of another broker, or this broker has no cluster metadata", body = Problem),
+        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or this broker \
+            has no cluster metadata", body = Problem),
     )
 )]
 pub(crate) async fn recovery_state(
@@ -27,16 +28,19 @@ pub(crate) async fn recovery_state(
     app.remains(&call.cx, broker_in_path(&broker)?).map(Json)
 }
 
-/// Recovers the cluster after a majority of the voters permanently lost their volumes, by making this broker the only voter.
+/// Recovers the cluster after a majority of the voters permanently lost their volumes.
 ///
-/// The other brokers rejoin, and the original voters regain their votes. Records that only the lost volumes held are **lost**.
+/// Voters are the brokers that elect the controller. This request makes this broker the only voter.
+/// The other brokers then rejoin, and the original voters regain their votes.
+/// Records that only the lost volumes held are **lost**.
 /// `pubsub cluster recover` chooses the broker and first reports what will be missing.
 #[utoipa::path(
     post, path = "/admin/brokers/{broker}/recover", tag = "admin", request_body = FoundAnewRequest,
     params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
     responses(
         (status = 200, description = "The broker is now the controller", body = BrokerDescription),
-        (status = 409, description = "CONFLICT: the id is that of another broker, there is a controller, or a majority of the voters remains", body = Problem),
+        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \
+            still has a controller, or a majority of the voters still have their volumes", body = Problem),
         (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
@@ -57,7 +61,8 @@ pub(crate) async fn recover(
     params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
     responses(
         (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = Remains),
-        (status = 409, description = "CONFLICT: the id is that of another broker, or this broker has no cluster metadata", body = Problem),
+        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or this broker \
+            has no cluster metadata", body = Problem),
     )
 )]
 pub(crate) async fn remains(
@@ -74,7 +79,8 @@ pub(crate) async fn remains(
     params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
     responses(
         (status = 200, description = "The broker is now the controller", body = BrokerDescription),
-        (status = 409, description = "CONFLICT: the id is that of another broker, there is a controller, or a majority of the voters remains", body = Problem),
+        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \
+            still has a controller, or a majority of the voters still have their volumes", body = Problem),
         (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]

@@ -11,7 +11,7 @@ use pubsub_core::peer::Change;
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-/// Lists all grants by name.
+/// Lists all grants by name. A grant gives tokens or service accounts permissions on topics and groups.
 #[utoipa::path(get, path = "/admin/grants", tag = "admin", responses((status = 200, description = "Tokens are shown only as hashes", body = std::collections::BTreeMap<String, Grant>)))]
 pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Json<Grants>> {
     app.grants(&call.cx).await.map(Json)
@@ -22,9 +22,11 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
     put, path = "/admin/grants/{name}", tag = "admin", request_body = Grant,
     params(("name" = String, Path, description = "The grant's name")),
     responses(
-        (status = 200, description = "Committed; every broker enforces it within a second", body = Grant),
+        (status = 200, description = "The grant is stored, and every broker enforces it within a \
+            second", body = Grant),
         (status = 422, description = "VALIDATION_FAILED", body = Problem),
-        (status = 503, description = "UNAVAILABLE, also while a broker is too old to support grants", body = Problem),
+        (status = 503, description = "UNAVAILABLE: this error is also returned while any broker runs a \
+            version that does not support grants", body = Problem),
     )
 )]
 pub(crate) async fn put(
@@ -43,7 +45,8 @@ pub(crate) async fn put(
     delete, path = "/admin/grants/{name}", tag = "admin",
     params(("name" = String, Path, description = "The grant's name")),
     responses(
-        (status = 200, description = "Committed; open streams and polls that needed it end within seconds", body = Value),
+        (status = 200, description = "The grant is revoked. Open streams and polls that depend on it end \
+            within seconds", body = Value),
         (status = 404, description = "GRANT_NOT_FOUND", body = Problem),
     )
 )]

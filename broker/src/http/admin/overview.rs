@@ -64,7 +64,7 @@ pub(crate) struct Health {
     pub(crate) brokers_down: Vec<BrokerId>,
     /// Partitions that accept no writes and serve no new records.
     pub(crate) partitions_without_leader: Troubled,
-    /// Partitions that accept no writes.
+    /// Partitions that accept no writes because fewer than `min_isr` in-sync replicas are alive.
     pub(crate) partitions_below_min_isr: Troubled,
     /// Partitions with a replica that is out of sync.
     pub(crate) partitions_with_replicas_behind: Troubled,
@@ -73,17 +73,18 @@ pub(crate) struct Health {
     /// Brokers that are below their free-space threshold.
     #[schema(value_type = Vec<u32>)]
     pub(crate) brokers_with_full_disk: Vec<BrokerId>,
-    /// Voters that have lost their vote, because their volume was replaced or rolled back.
+    /// Brokers that can no longer vote in controller elections, because their volume was replaced or rolled back.
     #[schema(value_type = Vec<u32>)]
     pub(crate) brokers_without_vote: Vec<BrokerId>,
-    /// One sentence for each missing vote, full disk, and node that runs several voters. A shared node does not change `status`.
+    /// One warning for each broker that has lost its vote, each full disk, and each node that runs several
+    /// voting brokers. Brokers that share a node do not affect `status`.
     pub(crate) warnings: Vec<String>,
 }
 
 /// Partitions that have one kind of problem.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct Troubled {
-    /// How many.
+    /// Number of affected partitions.
     count: usize,
     /// The first few, as `topic/partition`.
     pub(crate) first: Vec<String>,
@@ -139,8 +140,8 @@ impl Health {
 }
 
 /// Returns cluster health and each broker's load, in a response of bounded size.
-#[utoipa::path(get, path = "/admin/overview", tag = "admin", responses((status = 200, description = "This broker's view, with the load that \
-    each other broker reports", body = Overview)))]
+#[utoipa::path(get, path = "/admin/overview", tag = "admin", responses((status = 200, description = "Cluster \
+    health as seen by this broker, and the load that each broker reports", body = Overview)))]
 pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResult<Json<Overview>> {
     let monitor = app.monitor(&call.cx)?;
     let image = app.image().await?;
@@ -170,9 +171,9 @@ pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResul
     get, path = "/admin/brokers/{broker}/load", tag = "admin",
     params(("broker" = u32, Path, description = "The broker's id")),
     responses(
-        (status = 200, description = "As reported by that broker", body = Load),
+        (status = 200, description = "The load, as reported by the requested broker", body = Load),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
-        (status = 503, description = "UNAVAILABLE: that broker does not respond", body = Problem),
+        (status = 503, description = "UNAVAILABLE: the requested broker does not respond", body = Problem),
     )
 )]
 pub(crate) async fn load(

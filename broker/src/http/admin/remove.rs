@@ -14,20 +14,23 @@ use pubsub_core::wire::error::Problem;
 /// Deletes a topic and its records.
 ///
 /// With `if_empty`, the topic is deleted only if every partition's current leader confirms that it has no records. A record that
-/// is published between that confirmation and the commit is deleted with the topic.
+/// is published after that confirmation, but before the deletion takes effect, is deleted with the topic.
 #[utoipa::path(
     delete, path = "/admin/topics/{name}", tag = "admin",
     params(
         ("name" = String, Path, description = "The topic's name"),
-        ("if_empty" = Option<bool>, Query, description = "Only if no partition holds a record and no delayed record waits for the topic"),
-        ("owner_uid" = Option<String>, Query, description = "Apply only if the topic has no owner or its owner has this `uid`"),
+        ("if_empty" = Option<bool>, Query, description = "Delete the topic only if all of its partitions are \
+            empty and no delayed records are waiting to be published to it"),
+        ("owner_uid" = Option<String>, Query, description = "Delete the topic only if it has no `owner` \
+            (such as the Kubernetes resource that manages it), or if its owner has this `uid`"),
     ),
     responses(
-        (status = 200, description = "Committed by a majority", body = TopicDeleted),
+        (status = 200, description = "The deletion is committed by a majority of the voting \
+            brokers", body = TopicDeleted),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "TOPIC_OWNED: the topic has another owner; TOPIC_NOT_EMPTY", body = Problem),
-        (status = 503, description = "Definite, nothing was changed: UNAVAILABLE, also while a leader cannot confirm that its \
-            partition is empty", body = Problem),
+        (status = 503, description = "UNAVAILABLE: nothing was changed. With `if_empty`, this error is also \
+            returned when a leader cannot confirm that its partition is empty", body = Problem),
     )
 )]
 pub(crate) async fn remove(

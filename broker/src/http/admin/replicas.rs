@@ -16,7 +16,7 @@ use pubsub_core::wire::error::Problem;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// Adds a replica to every partition of a topic; it joins the ISR once it has caught up.
+/// Adds a replica to every partition of a topic. Each new replica joins the ISR once it has caught up.
 #[utoipa::path(
     post, path = "/admin/topics/{name}/replicas", tag = "admin",
     params(
@@ -108,12 +108,13 @@ pub(crate) async fn remove_replica(
     replicas_changed(&name, changed)
 }
 
-/// Moves partitions of a topic to other brokers: the new replicas catch up and join the ISR, then the others are dropped.
+/// Moves partitions of a topic to other brokers: the new replicas catch up and join the ISR, then the old ones are dropped.
 #[utoipa::path(
     post, path = "/admin/topics/{name}/reassign", tag = "admin", request_body = ReassignRequest,
     params(("name" = String, Path, description = "The topic's name")),
     responses(
-        (status = 200, description = "Committed; the partitions' `adding` and `removing` are empty once the move is complete", body = TopicDescription),
+        (status = 200, description = "The move has started. It is complete when `adding` and `removing` are \
+            empty for every partition", body = TopicDescription),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: a broker cannot accept replicas now", body = Problem),
@@ -137,7 +138,8 @@ pub(crate) async fn reassign(
     delete, path = "/admin/topics/{name}/reassign", tag = "admin",
     params(("name" = String, Path, description = "The topic's name")),
     responses(
-        (status = 200, description = "Committed; has no effect if no reassignment is in progress", body = TopicDescription),
+        (status = 200, description = "The moves are cancelled. The request has no effect if no move is in \
+            progress", body = TopicDescription),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
     )
 )]

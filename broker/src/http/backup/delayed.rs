@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 /// Exports the delayed records of the topics that the caller may read.
 #[utoipa::path(
     get, path = "/export/delayed", tag = "backup",
-    params(("cursor" = Option<u64>, Query, minimum = 0, description = "`next` of the previous page")),
+    params(("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
+        value from the previous response")),
     responses(
         (status = 200, description = "One page", body = DelayedPage),
     )
@@ -24,15 +25,17 @@ pub(crate) async fn export_delayed(State(app): State<App>, call: Call) -> Servic
     Ok(Json(page))
 }
 
-/// Imports delayed records, which stay due at the same time.
+/// Imports delayed records. Each record keeps its original delivery time.
 #[utoipa::path(
     post, path = "/topics/{topic}/import/delayed", tag = "backup", request_body = DelayedImport,
     params(("topic" = String, Path, description = "The topic's name")),
     responses(
-        (status = 200, description = "Committed, by this request or an earlier one", body = Value),
+        (status = 200, description = "The records were imported, by this request or by an earlier \
+            attempt", body = Value),
         (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 409, description = "OUT_OF_ORDER", body = Problem),
-        (status = 422, description = "UNSUPPORTED: an internal topic, or the cluster is not fully upgraded", body = Problem),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
+            upgraded", body = Problem),
         (status = 503, description = "NOT_ENOUGH_REPLICAS, OVERLOADED, BROKER_UNREACHABLE", body = Problem),
         (status = 504, description = "COMMIT_TIMEOUT", body = Problem),
         (status = 507, description = "STORAGE_FULL", body = Problem),

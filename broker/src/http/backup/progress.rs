@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 /// Exports the committed offsets and acknowledged jobs of the topics and groups that the caller may read.
 #[utoipa::path(
     get, path = "/export/progress", tag = "backup",
-    params(("cursor" = Option<u64>, Query, minimum = 0, description = "`next` of the previous page")),
+    params(("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
+        value from the previous response")),
     responses(
         (status = 200, description = "One page", body = ProgressPage),
     )
@@ -24,7 +25,9 @@ pub(crate) async fn export_progress(State(app): State<App>, call: Call) -> Servi
     Ok(Json(page))
 }
 
-/// Moves a group or consumer forward to exported progress, never back.
+/// Imports the exported progress (committed offset and acknowledged jobs) of a group or consumer.
+///
+/// An import only moves the group or consumer forward, never back.
 #[utoipa::path(
     post, path = "/topics/{topic}/import/progress", tag = "backup", request_body = Progress,
     params(("topic" = String, Path, description = "The topic's name")),
@@ -32,7 +35,8 @@ pub(crate) async fn export_progress(State(app): State<App>, call: Call) -> Servi
         (status = 200, description = "Committed", body = Value),
         (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 409, description = "GROUP_NOT_EMPTY", body = Problem),
-        (status = 422, description = "OFFSET_OUT_OF_RANGE; UNSUPPORTED: an internal topic, or the cluster is not fully upgraded", body = Problem),
+        (status = 422, description = "OFFSET_OUT_OF_RANGE; UNSUPPORTED: the topic is internal, or the \
+            cluster is not fully upgraded", body = Problem),
     )
 )]
 pub(crate) async fn import_progress(

@@ -24,10 +24,12 @@ use serde_json::json;
         ("from" = Option<u64>, Query, minimum = 0, description = "Start with the batch that contains this offset; default 0"),
     ),
     responses(
-        (status = 200, description = "About 4 MiB of batches at most. `X-Pubsub-Next-Offset` is where the next page starts",
+        (status = 200, description = "Up to about 4 MiB of batches. To get the next page, pass the \
+            `X-Pubsub-Next-Offset` response header as `from`",
          content((Vec<u8> = "application/vnd.pubsub.batch"))),
         (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
-        (status = 422, description = "UNSUPPORTED: an internal topic, or an older broker is running", body = Problem),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or a broker still runs an older \
+            release", body = Problem),
         (status = 500, description = "CORRUPT_RECORD", body = Problem),
         (status = 503, description = "OVERLOADED", body = Problem),
     )
@@ -55,7 +57,8 @@ pub(crate) async fn export_records(
 
 /// Imports exported batches with their offsets and timestamps.
 ///
-/// Retention counts from now. A request without batches moves the start of a partition without records to `end`.
+/// For retention, the age of the records is measured from the time of the import. If the request has no
+/// batches and the partition is empty, the partition's start offset moves to `end`.
 #[utoipa::path(
     post, path = "/topics/{topic}/import", tag = "backup",
     params(
@@ -66,10 +69,12 @@ pub(crate) async fn export_records(
     ),
     request_body(content((Vec<u8> = "application/vnd.pubsub.batch"))),
     responses(
-        (status = 200, description = "Committed; `log_end` is the next request's `from`", body = Value),
+        (status = 200, description = "The batches are committed. Pass the returned `log_end` as `from` in \
+            the next request", body = Value),
         (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 412, description = "UNEXPECTED_END", body = Problem),
-        (status = 422, description = "UNSUPPORTED: an internal topic, or the cluster is not fully upgraded", body = Problem),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
+            upgraded", body = Problem),
         (status = 503, description = "NOT_ENOUGH_REPLICAS, OVERLOADED, BROKER_UNREACHABLE", body = Problem),
         (status = 504, description = "COMMIT_TIMEOUT", body = Problem),
         (status = 507, description = "STORAGE_FULL", body = Problem),

@@ -8,17 +8,19 @@ use axum::extract::State;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest};
 use pubsub_core::wire::error::Problem;
 
-/// Resets the offsets of an inactive group, in the specified partitions or in all that it has read.
+/// Resets the offsets of an inactive group, in the specified partitions or in every partition that the group has read.
 ///
-/// The reset is atomic, and durable on every in-sync replica before the response. It is rejected while a member is reading one of
-/// the topics. Streams that reconnect start at the new offsets, regardless of their last event id.
+/// The reset is atomic, and durable on every in-sync replica before the response is sent. The request is
+/// rejected while a member of the group is reading one of the affected topics.
+/// Streams that reconnect start at the new offsets, regardless of their last event id.
 #[utoipa::path(
     post, path = "/groups/{group}/reset", tag = "groups", request_body = ResetGroupRequest,
     params(("group" = String, Path, description = "The group's name")),
     responses(
         (status = 200, description = "The group's new offsets", body = GroupReset),
         (status = 404, description = "GROUP_NOT_FOUND, TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
-        (status = 409, description = "GROUP_NOT_EMPTY: a member reads one of the topics", body = Problem),
+        (status = 409, description = "GROUP_NOT_EMPTY: a member of the group is still reading one of the \
+            affected topics", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
         (status = 503, description = "UNAVAILABLE", body = Problem),
     )

@@ -152,7 +152,8 @@ fn may_have(operation: &mut Operation, name: &str, description: &str, schema: Ob
 }
 
 fn minds_owner(operation: &mut Operation) {
-    let description = "Apply only if the topic has no owner or its owner has this `uid`";
+    let description = "Apply the change only if the topic has no `owner` (such as the Kubernetes resource \
+        that manages it), or if its owner has this `uid`";
     may_have(operation, "owner_uid", description, ObjectBuilder::new().schema_type(Type::String).build());
 }
 

@@ -79,13 +79,29 @@ pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
     }
     let fault = |index: usize, msg: &str| ServiceError::field("value_error", &["header", NAMES[index]], msg);
     let id = id.flatten().and_then(|text| Uuid::try_parse(text).ok()).filter(|id| !id.is_nil());
-    let id =
-        id.ok_or_else(|| fault(0, "a UUID that is not all zero, with Producer-Epoch and Producer-Seq"))?;
+    let id = id.ok_or_else(|| {
+        fault(
+            0,
+            "use a UUID that is not all zeros, and send Producer-Epoch and \
+            Producer-Seq with it",
+        )
+    })?;
     let epoch = epoch.flatten().and_then(|text| text.parse().ok());
-    let epoch = epoch.ok_or_else(|| fault(1, "the producer's epoch, 0 to 65535; start with 0"))?;
+    let epoch = epoch.ok_or_else(|| {
+        fault(
+            1,
+            "set this header to the producer's epoch, a number from 0 to \
+        65535; start with 0",
+        )
+    })?;
     let first_sequence = sequence.flatten().and_then(|text| text.parse().ok());
-    let first_sequence =
-        first_sequence.ok_or_else(|| fault(2, "the first record's sequence, 0 to 4294967295"))?;
+    let first_sequence = first_sequence.ok_or_else(|| {
+        fault(
+            2,
+            "set this header to the sequence number of the first record, \
+            from 0 to 4294967295",
+        )
+    })?;
     Ok(Some(Producer { id, epoch, first_sequence }))
 }
 
@@ -143,7 +159,7 @@ fn parse<'a>(headers: &HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
                     ServiceError::field(
                         "value_error",
                         &["body"],
-                        "not UTF-8; send it as application/octet-stream",
+                        "the body is not UTF-8; send it as application/octet-stream",
                     )
                 })?;
             let value = serde_json::to_vec(text).expect("a string is JSON");
@@ -160,8 +176,9 @@ fn parse<'a>(headers: &HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
 }
 
 /// What to tell those whose text or lines were sent as `curl -d` sends anything.
-const FORM: &str = "the body is a form, not JSON, which is the default of `curl -d`; for text add -H 'content-type: text/plain', \
-    for JSON lines -H 'content-type: application/x-ndjson' and --data-binary";
+const FORM: &str = "the body is not JSON, and was sent as a form (the default content type of `curl -d`); \
+    for text add -H 'content-type: text/plain', for JSON lines -H 'content-type: application/x-ndjson' and \
+    --data-binary";
 
 fn json(body: &[u8]) -> ServiceResult<Body<'_>> {
     Ok(match read_json(body)? {
@@ -228,7 +245,8 @@ fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
         return Err(ServiceError::field(
             "value_error",
             &["body"],
-            "sparse batches cannot be published: send the remaining records as a plain batch",
+            "this batch is sparse (compaction removed some of its records) and cannot be published: send its \
+             remaining records in a new batch",
         ));
     }
     if batch.is_kafka() {
@@ -250,7 +268,8 @@ fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
         return Err(ServiceError::field(
             "value_error",
             &["body"],
-            "the batch's sequence numbers exceed 4294967295",
+            "the batch's sequence numbers exceed 4294967295: use a higher producer epoch, and restart the \
+             sequence at 0",
         ));
     }
     let plain = batch.plain().map_err(fault)?;

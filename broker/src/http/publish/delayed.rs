@@ -101,7 +101,8 @@ impl Publish<'_> {
         };
         let Some(waiting) = wait(&wait_for, &batch) else {
             let detail = format!(
-                "{} bytes for one partition; with delay_ms the limit per request is {LATER_BATCH_BYTES_MAX}",
+                "the request has {} bytes for one partition; with delay_ms the limit per request is \
+                 {LATER_BATCH_BYTES_MAX} bytes",
                 batch.bytes().len()
             );
             return Err(ServiceError::new(ErrorCode::RecordTooLarge, detail));

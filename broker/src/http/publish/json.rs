@@ -138,7 +138,7 @@ pub(crate) fn check_batch(batch: &Batch) -> ServiceResult<()> {
 fn check_foreign(text: &[u8]) -> Result<(), String> {
     let raw: &RawValue = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     if raw.get().len() != text.len() {
-        return Err("the text has white space around its value".to_owned());
+        return Err("remove the white space before and after the JSON value".to_owned());
     }
     check_json_text(text).map_err(str::to_owned)
 }
@@ -232,7 +232,11 @@ impl<'a> Fields<'a> {
             return Err(fault(UNKNOWN_FIELD, name, &msg));
         }
         let Some(value) = self.value else {
-            return Err(fault("missing", "value", "add a value; null is allowed"));
+            return Err(fault(
+                "missing",
+                "value",
+                "the record has no value field: add one (null is allowed)",
+            ));
         };
         let key = read_key(self.key).map_err(|msg| fault("string_type", "key", msg))?;
         let key = match (key, self.key_encoding.map(RawValue::get)) {
@@ -242,7 +246,12 @@ impl<'a> Fields<'a> {
                 Some(Cow::Owned(bytes.map_err(|_| fault("value_error", "key", BASE64))?))
             }
             (None, Some("\"base64\"")) => {
-                return Err(fault("missing", "key", "with key_encoding, add a key"));
+                return Err(fault(
+                    "missing",
+                    "key",
+                    "key_encoding is set, but the record has no key: add a \
+                    key, or omit key_encoding",
+                ));
             }
             (_, Some(_)) => return Err(fault("enum", "key_encoding", ENCODINGS)),
         };
@@ -279,7 +288,7 @@ impl<'a> Fields<'a> {
         let beside = given.iter().zip(FIELDS).find_map(|(given, name)| given.map(|_| name));
         match beside.or(self.unknown.as_deref()) {
             Some(name) => {
-                let msg = "not allowed together with records: set it in each record";
+                let msg = "this field is not allowed next to the records field: set it inside each record";
                 Err(ServiceError::field(UNKNOWN_FIELD, &["body", name], msg))
             }
             None => Ok(()),

@@ -30,7 +30,8 @@ impl Publish<'_> {
             return Ok(());
         }
         Err(unavailable(format!(
-            "records with a kafka field need feature level {KAFKA_LEVEL}, which the cluster has not reached"
+            "records with a kafka field need feature level {KAFKA_LEVEL}, which the cluster has not reached: \
+             retry about ten minutes after all brokers have been upgraded"
         )))
     }
 }

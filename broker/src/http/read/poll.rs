@@ -28,13 +28,16 @@ const RECORDS_DEFAULT: u32 = 100;
     get, path = "/poll", tag = "read",
     params(
         ("topic" = String, Query, description = "The topic's name"),
-        ("partition" = Option<u32>, Query, minimum = 0, description = "Read only this partition; default: the assigned partitions, \
-            or all without a group"),
-        ("group_id" = Option<String>, Query, description = "Read on behalf of a group, which shares the partitions"),
+        ("partition" = Option<u32>, Query, minimum = 0, description = "Read only this partition; by default, \
+            a group member reads its assigned partitions, and any other consumer reads all partitions"),
+        ("group_id" = Option<String>, Query, description = "Read as a member of this consumer group. The \
+            topic's partitions are divided among the group's members"),
         ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group"),
-        ("instance" = Option<String>, Query, description = "As in `/subscribe`: distinguishes processes that use the same consumer name"),
-        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "The last epoch that the member received. The member is \
-            fenced if its membership has ended, and otherwise keeps its partitions"),
+        ("instance" = Option<String>, Query, description = "A random id of this process, the same as in \
+            `/subscribe`. It distinguishes processes that use the same `consumer_id`"),
+        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "The last `member_epoch` that this \
+            group member received. If the consumer is still a member, it keeps its partitions. If not, the \
+            request fails with MEMBER_FENCED"),
         ("from_offset" = Option<String>, Query, description = "Start here instead of after the committed offset: an offset, or \
             `partition:offset,…`"),
         ("max_records" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of records; default 100"),

@@ -65,7 +65,8 @@ struct ReadOptions {
     params(
         ("topic" = String, Path, description = "The topic's name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Which partition; required if the topic has several"),
-        ("from" = Option<String>, Query, description = "`earliest` (default), `latest`, an offset, `timestamp:<ms since 1970>`, or a time as in RFC 3339"),
+        ("from" = Option<String>, Query, description = "`earliest` (default), `latest`, an offset, \
+            `timestamp:<ms since 1970>`, or an RFC 3339 time"),
         ("max_records" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of records; default 100"),
         ("max_bytes" = Option<u64>, Query, minimum = 1, description = "Approximate maximum size in bytes; at least one record is returned"),
         ("wait_ms" = Option<u64>, Query, minimum = 0, maximum = 60000, description = "How long to wait for a record, in \

@@ -34,33 +34,42 @@ const RECORDS: u32 = 500;
 
 /// Streams a topic's records.
 ///
-/// Server-sent events: `record` as in a poll; `control` with offsets, high watermarks and lag, at least every 5 s; `rebalance`
-/// with a group member's partitions, at the start and whenever they change; `error` before the stream ends. Ids have the form
-/// `partition:offset,…@topic`. To resume, send the last one to any broker as `Last-Event-ID`. With a group, the client is a
-/// member while it reads, and waits as a standby if no partition is free.
+/// The response is a stream of server-sent events. A `record` event has one record, in the same format as
+/// `GET /poll`. A `control` event reports offsets, high watermarks and lag, at least every 5 s. A `rebalance`
+/// event lists a group member's partitions, at the start and whenever they change. An `error` event reports
+/// why the stream is about to end.
+///
+/// Event ids have the form `partition:offset,…@topic`. To resume, send the last id to any broker as
+/// `Last-Event-ID`. With `group_id`, the client is a member of the group while it reads, and waits as a
+/// standby if no partition is free.
 #[utoipa::path(
     get, path = "/topics/{topic}/stream", tag = "read",
     params(
         ("topic" = String, Path, description = "The topic's name"),
-        ("group_id" = Option<String>, Query, description = "Read on behalf of a group, which shares the partitions"),
-        ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group. An open stream with the \
-            same name is closed"),
-        ("instance" = Option<String>, Query, description = "As in `/subscribe`: distinguishes processes that use the same consumer name"),
-        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "With `instance`, for a client that reconnects: the last \
-            epoch that it received. The request is refused if another instance has taken over the name"),
+        ("group_id" = Option<String>, Query, description = "Read as a member of this consumer group. The \
+            topic's partitions are divided among the group's members"),
+        ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group. \
+            If a stream with the same consumer name is already open, that older stream is closed"),
+        ("instance" = Option<String>, Query, description = "A random id of this process, the same as in \
+            `/subscribe`. It distinguishes processes that use the same `consumer_id`"),
+        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "When reconnecting, send the last \
+            `member_epoch` that you received, together with `instance`. The request is refused if another \
+            instance has taken over the consumer name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Read only this partition; not allowed with a group"),
         ("from" = Option<String>, Query, description = "Where to start in a partition without a committed offset: `earliest` \
             (default), `latest`, an offset (for a group or consumer, at most the log end), `timestamp:<ms since 1970>`, or an RFC \
             3339 time"),
-        ("commit" = Option<String>, Query, description = "`auto` (default): records are committed once later events have been sent; \
-            `manual`: commit with `POST /commit`"),
+        ("commit" = Option<String>, Query, description = "With `auto` (default), the broker commits a \
+            record's offset once it has sent later events on the stream. With `manual`, you commit offsets \
+            with `POST /commit`"),
         ("Last-Event-ID" = Option<String>, Header, description = "Continue after this event; browsers send it when they reconnect"),
     ),
     responses(
         (status = 200, description = "Events", content((String = "text/event-stream"))),
         (status = 400, description = "CONSUMER_REQUIRED", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
-        (status = 409, description = "GROUP_BUSY: the group has reached its member limit; MEMBER_FENCED: another consumer has the name", body = Problem),
+        (status = 409, description = "GROUP_BUSY: the group has reached its member limit; MEMBER_FENCED: \
+            another consumer has taken over this `consumer_id`", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
         (status = 503, description = "OVERLOADED: too many streams are open on this broker; UNAVAILABLE", body = Problem),
     )
@@ -178,7 +187,12 @@ fn wanted(call: &Call) -> ServiceResult<StreamOptions> {
     let consumer: Option<ConsumerId> = query.checked("consumer_id");
     let only = query.number("partition", 0, u32::MAX);
     if only.is_some() && group.is_some() {
-        query.fault("value_error", "partition", "omit it: a group assigns partitions to its members");
+        query.fault(
+            "value_error",
+            "partition",
+            "omit partition when group_id is set: a group assigns \
+            partitions to its members",
+        );
     }
     let start = query.start("from");
     let member_epoch = query.number("member_epoch", 0, u64::MAX);

@@ -149,8 +149,8 @@ impl Whole {
 }
 
 /// What to tell those whose JSON was sent as `curl -d` sends anything.
-const FORM: &str = "the body is a form, which is the default of `curl -d`; send a JSON object: -H 'content-type: application/json' \
-    -d '{…}'";
+const FORM: &str = "the body is a form (the default content type of `curl -d`); send a JSON object: -H \
+    'content-type: application/json' -d '{…}'";
 
 /// Whether a body is said to be a form.
 pub(crate) fn is_form(headers: &HeaderMap) -> bool {

@@ -49,7 +49,8 @@ pub(crate) async fn refuse_foreign(
     }
     let origin: String = String::from_utf8_lossy(origin.as_bytes()).chars().take(200).collect();
     let detail = format!(
-        "pages from the origin {origin} may not make changes; to allow it, add it to PUBSUB_CORS_ORIGINS on every broker"
+        "web pages from the origin {origin} are not allowed to make changes; to allow them, add the origin \
+         to PUBSUB_CORS_ORIGINS on every broker"
     );
     ServiceError::new(ErrorCode::ForeignOrigin, detail).into_response()
 }

@@ -92,7 +92,11 @@ fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceRe
     let first = image.partition(TopicPartition { topic: id, partition: 0 });
     let refused = |text: String| Err(ServiceError::new(ErrorCode::InvalidReplicas, text));
     if first.is_some_and(|first| first.leader == Some(broker)) {
-        return refused("Cannot remove the owner. Reassign ownership first.".to_owned());
+        return refused(
+            "Cannot remove the owner. Reassign ownership first. The owner is the broker that \
+            leads partition 0: elect another leader for that partition."
+                .to_owned(),
+        );
     }
     if !entry.partitions.iter().any(|partition| holds(partition, broker)) {
         return refused(format!("Broker {broker} is not a replica of topic {name}"));

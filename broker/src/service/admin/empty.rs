@@ -36,12 +36,14 @@ pub(super) async fn empty(
     let whole = (0..).zip(&entry.partitions).map(|(index, partition)| {
         let silent = || {
             unavailable(format!(
-                "the leader of partition {index} of {name} cannot confirm now that it is empty; nothing was deleted"
+                "the leader of partition {index} of {name} cannot confirm right now that the partition is \
+                 empty; nothing was deleted"
             ))
         };
         let leader = partition.leader.ok_or_else(silent)?;
         let found = said.get(&leader).and_then(|list| list.iter().find(|found| found.id == index));
-        let found = found.filter(|found| found.leads_in == Some(partition.leader_epoch)).ok_or_else(silent)?;
+        let found =
+            found.filter(|found| found.leads_in == Some(partition.leader_epoch)).ok_or_else(silent)?;
         match (found.log_start, found.log_end) {
             (Some(start), Some(end)) if start == end => Ok((leader, partition.leader_epoch)),
             (Some(start), Some(end)) => Err(not_empty(name, index, end.saturating_sub(start))),
@@ -71,7 +73,8 @@ async fn require_no_delayed(
         Some(0_usize) => Ok(()),
         Some(count) => {
             let detail = format!(
-                "{count} delayed publish(es) are pending for {name} and nothing was deleted; omit if_empty to delete them too"
+                "{count} delayed publish(es) are pending for {name} and nothing was deleted; to delete the \
+                 topic and its delayed records, omit if_empty"
             );
             Err(ServiceError::new(ErrorCode::TopicNotEmpty, detail))
         }
@@ -98,7 +101,8 @@ async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) 
 
 fn not_empty(name: &TopicName, partition: u32, offsets: u64) -> ServiceError {
     let detail = format!(
-        "partition {partition} of {name} is not empty (it spans {offsets} offset(s)) and nothing was deleted; delete without if_empty to lose its records"
+        "partition {partition} of {name} is not empty (it spans {offsets} offset(s)) and nothing was \
+         deleted; to delete the topic and its records, omit if_empty"
     );
     ServiceError::new(ErrorCode::TopicNotEmpty, detail).partition(partition)
 }

@@ -57,7 +57,12 @@ pub(crate) async fn import(
     let topic = import_topic(service, name, cx).await?;
 
     let import = parse()?;
-    let first = import.delayed.first().ok_or_else(|| invalid(&ImportError::Invalid("delayed is empty")))?;
+    let first = import.delayed.first().ok_or_else(|| {
+        invalid(&ImportError::Invalid(
+            "the delayed field is \
+        empty: list at least one entry in it",
+        ))
+    })?;
     let to = topic.partition(first.partition)?;
     let (later, known_at) = service.delay_topic(Instant::now() + COMMIT_WAIT / 4).await?;
     let batch = import.to_batch(to, known_at, crate::clock::wall_ms()).map_err(|error| invalid(&error))?;

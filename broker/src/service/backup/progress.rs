@@ -50,7 +50,9 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
         next = batches.last().map_or(view.high_watermark, Batch::end_offset);
     }
     if local_view(service, partition)?.log_start != view.log_start {
-        return Err(unavailable("the group log was trimmed during the export; try again"));
+        return Err(unavailable(
+            "the internal log of group offsets was trimmed during the export; try again",
+        ));
     }
     let image = service.image().await?;
     Ok(groups.export(0, |id| image.topics.get(&id).map(|topic| topic.name.to_string())))

@@ -92,7 +92,7 @@ async fn places(
         return Err(ServiceError::field(
             "missing",
             &["body", "topic"],
-            "specify the topic of these partitions",
+            "topic is required when partitions is set",
         ));
     }
     let image = service.image().await?;

@@ -66,11 +66,11 @@ pub(crate) async fn configure(
 fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
     let fault = |name: &str, msg: String| Err(ServiceError::field("value_error", &["body", name], msg));
     if request.max_attempts.is_some_and(|most| !(1..=WORK_ATTEMPTS_MAX).contains(&most)) {
-        return fault("max_attempts", format!("use 1 to {WORK_ATTEMPTS_MAX}"));
+        return fault("max_attempts", format!("use a number from 1 to {WORK_ATTEMPTS_MAX}"));
     }
     let (least, most) = WORK_ACK_WAIT_MS;
     if request.ack_wait_ms.is_some_and(|wait| !(least..=most).contains(&wait)) {
-        return fault("ack_wait_ms", format!("use {least} to {most}"));
+        return fault("ack_wait_ms", format!("use a number from {least} to {most}"));
     }
     if request.dead_letter_topic.as_ref() == Some(&request.topic) {
         return fault(
@@ -89,7 +89,13 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
         [&one.header, &one.equals, &one.prefix].map(|text| text.as_ref().map_or(0, String::len))
     };
     if filter.iter().flat_map(texts).any(|length| length > WORK_CONDITION_BYTES_MAX) {
-        return fault("filter", format!("the text may have at most {WORK_CONDITION_BYTES_MAX} bytes"));
+        return fault(
+            "filter",
+            format!(
+                "a condition's header, equals and prefix can each have at most \
+            {WORK_CONDITION_BYTES_MAX} bytes"
+            ),
+        );
     }
     let dead_letter_topic = match request.dead_letter_topic.as_deref() {
         None => None,

@@ -27,8 +27,9 @@ impl TopicAltered {
         });
         let warning = (keys_moved && topic.config.compact).then(|| {
             format!(
-                "{} is compacted and partitions were added to it, so some keys have moved: new values and tombstones do not \
-                 remove a key's records from its old partition; publish a tombstone to the old partition for each moved key",
+                "{} is compacted and partitions were added to it, so some keys now map to a different \
+                 partition: new values and tombstones for such a key do not remove its records from the old \
+                 partition; to remove them, publish a tombstone for the key to the old partition",
                 topic.name
             )
         });

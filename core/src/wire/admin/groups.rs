@@ -134,7 +134,11 @@ pub struct ResetGroupRequest {
 
 /// Where a group resumes reading after a reset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, expecting = "use earliest, latest, an offset, timestamp:<ms> or a time as in RFC 3339")]
+#[serde(
+    untagged,
+    expecting = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
+    2026-05-01T09:00:00Z"
+)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub enum ResetTo {
     /// Resume at this offset.
