@@ -42,7 +42,7 @@ class Deployment:
         self.credentials = json.loads(run(RELEASED, "token", "new", "--output", "json"))
         self._ticket = run(RELEASED, "token", "--for", "8h")
         self._discovery_port = free_port()
-        self._ports = {broker: (free_port(), free_port(), free_port()) for broker in BROKERS}
+        self._ports = {broker: [free_port() for _ in range(4)] for broker in BROKERS}
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._starting_released: set[int] = set()
         self._turns = itertools.count()
@@ -82,12 +82,14 @@ class Deployment:
         """Start a broker that is not running."""
         if path == RELEASED:
             self._starting_released.add(broker)
-        http, peer, kafka = self._ports[broker]
+        http, peer, kafka, outside =  self._ports[broker]
         environment = {
             "BROKER_ID": broker,
             "BROKER_HTTP_PORT": http,
             "ELECTION_PORT": peer,
             "PUBSUB_KAFKA_PORT": kafka,
+            "PUBSUB_KAFKA_OUTSIDE_PORT": outside,
+            "PUBSUB_KAFKA_OUTSIDE_ADVERTISED": f"127.0.0.1:{outside}",
             "DISCOVERY_URL": f"http://127.0.0.1:{self._discovery_port}",
             "PUBSUB_DATA_DIR": self.directory / f"broker-{broker}",
             "PUBSUB_AUTH": "on",
@@ -177,10 +179,11 @@ class Deployment:
         """Return the address of a broker's HTTP port."""
         return f"http://127.0.0.1:{self._ports[broker][0]}"
 
-    def kafka_settings(self) -> dict[str, Any]:
-        """Return the settings that connect a Kafka client."""
+    def kafka_settings(self, outside: int | None = None) -> dict[str, Any]:
+        """Return the settings that connect a Kafka client; with `outside`, one that reaches only that broker."""
+        ports = [self._ports[outside][3]] if outside else [ports[2] for ports in self._ports.values()]
         return {
-            "bootstrap.servers": ",".join(f"127.0.0.1:{ports[2]}" for ports in self._ports.values()),
+            "bootstrap.servers": ",".join(f"127.0.0.1:{port}" for port in ports),
             "security.protocol": "SASL_PLAINTEXT",
             "sasl.mechanism": "PLAIN",
             "sasl.username": "load",

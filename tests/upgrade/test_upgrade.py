@@ -11,6 +11,7 @@ from deployment import BROKERS, CURRENT, DEADLINE, RELEASED, SCALE, Deployment, 
 from http_load import DelayLoad, HttpLoad, QueueLoad
 from kafka_load import KafkaLoad, LargeBatches
 from load import Load, running
+from remote_reads import RemoteReads
 
 RELEASED_LEVEL = 7
 CURRENT_LEVEL = 8
@@ -59,6 +60,7 @@ def start_and_lead(deployment: Deployment, broker: int, path: str) -> None:
 
 
 def test_nothing_is_lost_or_duplicated_in_a_rolling_upgrade_with_a_rollback(deployment, loads, large) -> None:
+    remote_reads = RemoteReads(deployment)
     with running(loads, pause=0.1) as progress:
         progress()
         deployment.upgrade_discovery()
@@ -69,6 +71,7 @@ def test_nothing_is_lost_or_duplicated_in_a_rolling_upgrade_with_a_rollback(depl
                 progress()
                 start_and_lead(deployment, broker, path)
             large.publish()
+            remote_reads.check()
             progress()
             assert deployment.feature_level(broker) == RELEASED_LEVEL
     for load in loads:

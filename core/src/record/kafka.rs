@@ -574,6 +574,16 @@ mod tests {
     }
 
     #[test]
+    fn the_batches_of_a_fetch_response_are_wrapped_without_a_change() {
+        let fetched = [ours().to_kafka().unwrap().to_vec(), sent(2, snapped)];
+        let whole = fetched.concat();
+        let wrapped = Batch::of_fetched(&whole).unwrap();
+        assert_eq!(wrapped.iter().map(|batch| batch.to_kafka().unwrap()).collect::<Vec<_>>(), fetched);
+        assert_eq!(wrapped[0].end_offset(), ours().end_offset());
+        assert_eq!(Batch::of_fetched(&whole[..whole.len() - 1]), None);
+    }
+
+    #[test]
     fn text_that_is_no_json_for_every_reader_becomes_a_string() {
         let plain = |value: &[u8]| {
             let record = KafkaRecord {

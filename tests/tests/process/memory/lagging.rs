@@ -1,7 +1,7 @@
 //! Consumers that are behind on many partitions, and ask for less than a batch at a time.
 
 use super::{HOLDER, RELAY, Setup, fetched, send_fetch};
-use pubsub_tests::http::Http;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::{Connection, batch};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
@@ -165,4 +165,22 @@ async fn partitions_take_turns_although_their_batches_never_end_with_a_response(
         assert_eq!(page["records"].as_array().unwrap().len(), 100);
     }
     assert!(received.next[..4].iter().all(|next| *next >= 130), "{:?}", &received.next[..4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_poll_that_does_not_wait_finds_one_record_among_hundreds_of_partitions() {
+    let setup = Setup::new(300, 0, 0, 0).await;
+    let mut cursors = Vec::new();
+    for (via, partition) in [(HOLDER, 299), (RELAY, 150), (RELAY, 0)] {
+        let record = Content::json(json!({"value": partition}).to_string());
+        setup.topic.post(HOLDER, &format!("?partition={partition}"), record).await.unwrap().expect(200);
+        let from = if cursors.is_empty() { "0".to_owned() } else { cursors.join(",") };
+        let page =
+            setup.topic.poll(via, &format!("from_offset={from}&timeout_ms=0")).await.unwrap().expect(200);
+        let values: Vec<_> =
+            page["records"].as_array().unwrap().iter().map(|record| &record["value"]).collect();
+        assert_eq!(values, [partition]);
+        assert_eq!(page["partitions"].as_array().unwrap().len(), 300);
+        cursors.push(format!("{partition}:1"));
+    }
 }
