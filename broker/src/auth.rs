@@ -65,7 +65,8 @@ pub(crate) enum Denied {
     Forbidden(String),
     /// This broker lacks what it needs to decide. The caller should retry.
     #[error(
-        "this broker cannot check tokens yet: it has not joined its cluster, or the operator has not supplied the service account keys; retry"
+        "this broker cannot check tokens yet: either the broker has not joined its cluster, or the Pubsub \
+         operator has not yet supplied the keys that verify Kubernetes service account tokens; retry"
     )]
     Undecided,
 }
@@ -252,8 +253,9 @@ impl Access {
         let decide = || match self.rights(subject) {
             rights if matches!(subject, Subject::Token(_)) && !rights.is_known() => {
                 Err(Denied::Unknown(format!(
-                    "{subject} is not listed in any grant, or has expired: ask an \
-                    administrator to add the token's SHA-256 hash to a grant"
+                    "{subject} is not listed in any grant, or has expired. A grant is a rule that gives \
+                     permissions to tokens: ask an administrator to add the token's SHA-256 hash to a \
+                     grant"
                 )))
             }
             rights => decide(rights),

@@ -204,8 +204,8 @@ impl Grant {
         }
         if self.allow.is_empty() || (self.topics.is_empty() && self.groups.is_empty()) {
             return Some(
-                "the grant allows nothing: set topics or groups, and list the permitted actions in \
-                allow"
+                "the grant allows nothing: set topics or groups, and list the permitted actions in the \
+                 allow field"
                     .to_owned(),
             );
         }

@@ -188,7 +188,8 @@ impl Progress {
         let bounds = self.acknowledged.iter().flat_map(|(first, end)| [first, end]);
         if self.committed < -1 || !bounds.is_sorted_by(|one, next| one < next) {
             return Err(ImportError::Invalid(
-                "committed must be at least -1, and acknowledged ranges must ascend",
+                "the committed field must be at least -1, and the ranges in the acknowledged field must be \
+                 in ascending order",
             ));
         }
         if self.group_id.is_none() && !(self.acknowledged.is_empty() && self.retries.is_empty()) {
@@ -378,7 +379,10 @@ impl DelayedImport {
             push_wait(&mut builder, &wait, records.bytes());
         }
         if self.sequence.checked_add(builder.count()).is_none() {
-            return Err(ImportError::Invalid("sequence is too large"));
+            return Err(ImportError::Invalid(
+                "the sequence field is too large: set it to the number of \
+                entries already sent for this backup and partition",
+            ));
         }
         // Derived here, so that a client cannot use the id of another topic's import.
         let name = Sha256::digest(serde_json::to_vec(&(to, &self.backup)).expect("plain data"));

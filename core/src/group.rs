@@ -228,7 +228,9 @@ pub enum GroupError {
     #[error("the group has reached its member limit")]
     Full,
     /// The member does not own the partition (any more).
-    #[error("the group has not assigned the partition to this consumer, or has reassigned it")]
+    #[error(
+        "the partition is not assigned to this consumer; the group may have moved it to another consumer"
+    )]
     Fenced,
     /// Another instance joined under the member's name.
     #[error("another consumer with the same name has replaced this consumer in the group")]
@@ -253,7 +255,8 @@ pub enum GroupError {
     Polls,
     /// Workers take single records.
     #[error(
-        "the group uses this topic as a work queue: read it with another group, or wait until all taken records are acknowledged"
+        "the group uses this topic as a work queue: read the topic with another group, or wait until the \
+         workers have acknowledged every record that they took"
     )]
     Works,
     /// Another broker coordinates (or none yet): try again.

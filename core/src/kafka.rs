@@ -116,7 +116,7 @@ pub enum HeadError {
         version: i16,
     },
     /// A newer question for versions: the answer tells of ours.
-    #[error("a newer version of the ApiVersions request")]
+    #[error("the ApiVersions request has a newer version than this broker supports")]
     NewerVersions {
         /// Comes back with the answer.
         correlation: i32,

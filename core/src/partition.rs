@@ -212,10 +212,10 @@ pub enum AppendError {
     /// The log holds later records of an idempotent producer's epoch, and these are not among those that are remembered:
     /// they were stored and forgotten, or the later ones overtook them. Nothing was written.
     #[error(
-        "later records of this producer are already stored: either this request is a duplicate whose offsets \
-         the broker no longer knows, or a later batch arrived first and these records were not stored; to \
-         prevent the second case, wait until the first batch of an epoch is acknowledged before sending the \
-         next"
+        "later records of this producer are already stored, so this request wrote nothing. Either an \
+         earlier attempt already stored these records, or a later batch overtook them and they were never \
+         stored. To prevent overtaking, wait until the first batch of each producer epoch is acknowledged \
+         before you send the second batch"
     )]
     Duplicate,
     /// The storage takes no more. Definite.

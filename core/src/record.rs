@@ -86,7 +86,7 @@ pub enum BatchError {
         want: usize,
     },
     /// Not a batch, or of an unknown version.
-    #[error("the batch does not start with PSB1")]
+    #[error("the batch does not start with the bytes PSB1, which identify Pubsub's binary batch format")]
     Magic,
     /// Checksum mismatch: the bytes changed after they were written.
     #[error("the batch's checksum is {found:08x}, but its header says {expected:08x}")]

@@ -96,8 +96,9 @@ pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
     patch, path = "/admin/topics/{name}", tag = "admin", request_body = AlterTopicRequest,
     params(
         ("name" = String, Path, description = "The topic's name"),
-        ("owner_uid" = Option<String>, Query, description = "Apply the change only if the topic has no \
-            `owner` (such as the Kubernetes resource that manages it), or if its owner has this `uid`"),
+        ("owner_uid" = Option<String>, Query, description = "If set, the change is refused when the \
+            topic's `owner` has a different `uid`. The owner is whatever manages the topic, such as a \
+            Kubernetes resource. A topic without an owner passes this check"),
         ("take_ownership" = Option<bool>, Query, description = "Replace the current owner with the `owner` in the body"),
     ),
     responses(

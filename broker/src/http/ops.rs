@@ -227,8 +227,16 @@ fn write_view(
 fn write_risks(out: &mut String, risks: &Risks) {
     let sharing = risks.shared_nodes.values().map(Vec::len).sum();
     for (name, help, count) in [
-        ("pubsub_brokers_without_vote", "Voters that have lost their vote", risks.without_vote.len()),
-        ("pubsub_voters_sharing_node", "Voters that run on the same node as another voter", sharing),
+        (
+            "pubsub_brokers_without_vote",
+            "Brokers that have lost their vote in controller elections",
+            risks.without_vote.len(),
+        ),
+        (
+            "pubsub_voters_sharing_node",
+            "Voters (brokers that elect the controller) that share a node with another voter",
+            sharing,
+        ),
     ] {
         writeln!(out, "# HELP {name} {help}.\n# TYPE {name} gauge\n{name} {count}")
             .expect("writing to memory can't fail");

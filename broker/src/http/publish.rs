@@ -46,8 +46,9 @@ use tokio::time::Instant;
             without a key"),
         ("delay_ms" = Option<u64>, Query, minimum = 0, maximum = 2592000000_u64, description = "Delay before the records can be read, in milliseconds, up to 30 days; 0 publishes immediately"),
         ("timeout_ms" = Option<u64>, Query, minimum = 1, maximum = 60000, description = "Timeout in milliseconds; default 10000"),
-        ("Pubsub-Expected-Offset" = Option<u64>, Header, description = "Publish only if this is the offset \
-            that the partition's next record would get; otherwise the response is 412"),
+        ("Pubsub-Expected-Offset" = Option<u64>, Header, description = "The offset that you expect the \
+            first record of this request to get. If the partition's next offset is different, nothing is \
+            published and the response is 412"),
         ("Producer-Id" = Option<String>, Header, description = "A UUID chosen by an idempotent producer; requires `Producer-Epoch` \
             and `Producer-Seq`. All records must go to one partition"),
         ("Producer-Epoch" = Option<u16>, Header, description = "The idempotent producer's epoch; start with \
@@ -121,8 +122,8 @@ pub(crate) async fn publish(
             at.batch(sent).await
         }
         Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => Err(unavailable(
-            "the batch marks an offset gap (offsets without records), which not all brokers can \
-                store yet: retry when the upgrade or restart has finished",
+            "the batch describes a range of offsets without records, and some brokers cannot store such \
+             batches yet: retry when the cluster's upgrade or restart has finished",
         )),
         Body::Batch { plain, .. } => at.batch(plain).await,
     }
@@ -341,9 +342,9 @@ impl Publish<'_> {
             return Ok(());
         }
         let msg = format!(
-            "the lines of this request would be stored as {batches} batches, but only a producer's last \
-             {PRODUCER_BATCHES_MAX} batches are deduplicated, so a retry would not be safe: send fewer lines \
-             per request"
+            "send fewer lines per request: this request would be stored as {batches} batches. The broker \
+             detects duplicates only among a producer's last {PRODUCER_BATCHES_MAX} batches, so a retry \
+             would not be safe"
         );
         Err(ServiceError::field("value_error", &["header", PRODUCER_SEQ_HEADER], msg))
     }

@@ -188,9 +188,9 @@ impl Kafka {
             && !self.service.await_level(LARGE_KAFKA_LEVEL, Instant::now() + Duration::from_secs(2)).await
         {
             let why = format!(
-                "the batch is too large: until all brokers are upgraded and the cluster reaches feature \
-                 level {LARGE_KAFKA_LEVEL}, a batch can have at most {BATCH_RECORDS_MAX} records and \
-                 {BATCH_BYTES_MAX} bytes: lower batch.size"
+                "the batch is too large: lower batch.size. A batch can have at most {BATCH_RECORDS_MAX} \
+                 records and {BATCH_BYTES_MAX} bytes until the cluster enables newer features (feature \
+                 level {LARGE_KAFKA_LEVEL}), about ten minutes after all brokers are upgraded"
             );
             return Err(refused(Code::MessageTooLarge, why));
         }

@@ -118,7 +118,9 @@ impl Service {
             let attempt = match status.controller.filter(|id| *id != self.id && !cx.is_forwarded()) {
                 _ if status.leading => self.propose(changes, deadline, &mut perhaps).await,
                 Some(controller) => self.forward(cx, controller, changes, deadline).await,
-                None => Err(unavailable("no controller is known right now")),
+                None => Err(unavailable(
+                    "this broker does not know right now which broker is the cluster's controller",
+                )),
             };
             let failed = match attempt {
                 Ok(results) => match &results[..] {
@@ -222,7 +224,7 @@ impl Service {
     /// # Errors
     /// `OUTCOME_UNKNOWN` if it does not arrive in time.
     pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
-        let detail = "the change is committed, but has not reached this broker yet";
+        let detail = "the cluster has committed the change, but this broker has not received it yet";
         self.caught_up(at).await.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
     }
 }

@@ -48,7 +48,8 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     service.image().await?;
     service.await_level(BACKUP_LEVEL, Instant::now() + COMMIT_WAIT).await;
     if !service.broker.reaches(BACKUP_LEVEL) {
-        let detail = "imports are available ten minutes after the last broker was upgraded to 0.3.0 or later";
+        let detail = "imports are not available yet: upgrade all brokers to 0.3.0 or later, then wait ten \
+            minutes";
         return Err(ServiceError::new(ErrorCode::Unsupported, detail));
     }
     service.user_topic(cx, name).await

@@ -111,7 +111,8 @@ pub(crate) fn authorize(
                 Ok(()) => return Ok(()),
                 Err(undecided) if undecided.code() == ErrorCode::Unavailable => return Err(undecided),
                 Err(_) => format!(
-                    "{subject}, who configured this dead-letter topic, no longer has permission to publish to it or to read the source queue"
+                    "this dead-letter topic was configured by {subject}, who now lacks either permission \
+                     to publish to it or permission to read the source queue"
                 ),
             }
         }

@@ -207,8 +207,8 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
             let mut error = ServiceError::new(
                 ErrorCode::TopicOwned,
                 format!(
-                    "{text}; change {name} through its owner (see the owner field of this error), or replace \
-                     the owner with take_ownership=true"
+                    "{text}; the owner field of this error shows what manages {name}, such as a Kubernetes \
+                     resource: make the change there, or pass take_ownership=true to replace the owner"
                 ),
             );
             error.0.owner = Some(owner.clone());
@@ -250,8 +250,10 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             refused
         }
         GroupError::Overtaken => {
-            let detail =
-                format!("{text}, and that offset was kept; to move the committed offset back, commit again");
+            let detail = format!(
+                "{text}, and that later offset was kept; if you meant to move the committed offset \
+                    back, repeat your commit"
+            );
             ServiceError::new(ErrorCode::OutcomeUnknown, detail)
         }
         GroupError::NotFound => ServiceError::new(ErrorCode::GroupNotFound, text),

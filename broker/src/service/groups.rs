@@ -147,7 +147,8 @@ fn finished(request: &CommitRequest) -> ServiceResult<i64> {
     let before = request.next_offset.map(|next| i64::try_from(next).unwrap_or(i64::MAX) - 1);
     match (request.offset, before) {
         (Some(one), Some(other)) if one != other => {
-            let msg = format!("offset {one} contradicts next_offset: set only one of them");
+            let msg =
+                format!("offset is {one}, but next_offset is not offset + 1: set only one of the two fields");
             Err(ServiceError::field("value_error", &["body", "next_offset"], msg))
         }
         (Some(offset), _) | (None, Some(offset)) => Ok(offset),

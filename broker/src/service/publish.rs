@@ -210,7 +210,11 @@ pub(crate) fn together(failed: Vec<ServiceError>, any: bool) -> Option<ServiceEr
 /// not true, nor a status that says so.
 pub(crate) fn partly(error: ServiceError, why: &str) -> ServiceError {
     let unsure = error.0.ambiguous == Some(true);
-    let rest = if unsure { "the outcome of the rest is not known" } else { "the rest was refused" };
+    let rest = if unsure {
+        "the remaining records may or may not be stored"
+    } else {
+        "the remaining records were refused"
+    };
     let text = format!("{why}; {rest}: {}", error.0.detail);
     if error.0.status == 503 && !unsure {
         let partition = error.0.partition;

@@ -82,8 +82,8 @@ pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) ->
     let AckRequest { done, retry, dead, renew, back, reason, delay_ms, .. } = request;
     let verdicts = verdicts([done, retry, dead, renew, back], reason, delay_ms)?;
     if verdicts.count() == 0 {
-        let msg = "the request has no receipts: list the receipt of each record that you took under done, \
-            retry, dead, renew or back";
+        let msg = "the request has no receipts: each record that you take comes with a receipt; put that \
+            receipt in one of the fields done, retry, dead, renew or back";
         return Err(ServiceError::field("missing", &["body", "done"], msg));
     }
     let topic = service.user_topic(cx, &request.topic).await?;
@@ -256,7 +256,8 @@ impl Taking {
     /// Tells the coordinator what happened to records on their way. If that fails, they come again when their time is up.
     async fn say(&self, verdicts: Verdicts) {
         if let Err(error) = self.service.work(&self.topic, &self.group, verdicts, None).await {
-            tracing::debug!(group = %self.group, topic = %self.topic.name, %error, "records could not be released");
+            tracing::debug!(group = %self.group, topic = %self.topic.name, %error, "records could not be \
+                returned to the queue; they will be redelivered after their timeout");
         }
     }
 }

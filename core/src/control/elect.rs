@@ -105,7 +105,9 @@ fn survivor(
     let lacks = |id: &&BrokerId| (!entry.isr.contains(id), entry.adding.contains(id), !image.is_active(**id));
     let found = entry.replicas.iter().filter(fit).min_by_key(lacks).copied();
     let nobody = || match broker {
-        Some(broker) => conflict(format!("broker {broker} holds no live replica of partition {index}")),
+        Some(broker) => {
+            conflict(format!("broker {broker} is down, or is not a replica of partition {index}"))
+        }
         None => conflict(format!("no replica of partition {index} is alive; start one of its brokers")),
     };
     found.map(Some).ok_or_else(nobody)

@@ -58,8 +58,8 @@ impl Control {
         let left = accepted.voters.keys().filter(intact).filter(|id| !lost.contains(id)).count();
         if left * 2 > accepted.voters.len() {
             return Err(format!(
-                "{left} of {} voters are not lost, which is a majority, so no recovery is needed: start \
-                 those brokers, and they will elect a controller",
+                "no recovery is needed, because {left} of {} voters are not lost. Voters are the brokers \
+                 that elect the controller, and a majority is enough: start the remaining voters",
                 accepted.voters.len()
             ));
         }

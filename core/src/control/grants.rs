@@ -19,7 +19,7 @@ fn check_level(image: &Image) -> Result<(), Refusal> {
     if image.feature_level >= GRANTS_LEVEL {
         return Ok(());
     }
-    let detail = "grants can be created about ten minutes after the last broker was upgraded".to_owned();
+    let detail = "grants cannot be created yet: upgrade all brokers, then wait about ten minutes".to_owned();
     Err(Refusal::NotYet { detail })
 }
 

@@ -244,7 +244,7 @@ pub enum Op {
 
 /// Why operations could not be applied: they name something that is not there.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("operation {index} does not fit the image at {at}")]
+#[error("operation {index} refers to something that is missing from the cluster metadata at {at}")]
 pub struct OpMisfit {
     /// Index of the operation.
     pub index: usize,

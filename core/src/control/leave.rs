@@ -110,7 +110,9 @@ impl Leaving<'_> {
         };
         let with_me = self.voters_staying(image) + usize::from(votes(image, self.me));
         if with_me * 2 <= image.voters.len() && self.waited >= MAJORITY_WITHIN {
-            return Advice::go("the cluster has no majority of its voters, with or without this broker");
+            return Advice::go(
+                "too few voting brokers are up to form a majority, even if this broker keeps running",
+            );
         }
         Advice::wait(missing)
     }

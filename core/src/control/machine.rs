@@ -414,8 +414,8 @@ impl Control {
 pub(super) fn too_new(level: u16, versions: (u16, u16)) -> String {
     let (oldest, newest) = versions;
     format!(
-        "the cluster's metadata has feature level {level}, but this version supports {oldest} to {newest}: start the version that \
-         the other brokers run"
+        "the cluster's metadata has feature level {level}, but this version supports only levels {oldest} \
+         to {newest}: run the same Pubsub version on this broker as on the other brokers"
     )
 }
 

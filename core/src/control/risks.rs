@@ -73,7 +73,10 @@ impl Risks {
             )
         });
         let disks = self.disk_full.iter().map(|id| {
-            format!("the disk of broker {id} is full, so it accepts no records; set a retention or enlarge the volume")
+            format!(
+                "the disk of broker {id} is full, so it accepts no records; set retention limits on \
+                topics, or enlarge the volume"
+            )
         });
         votes.chain(disks).chain(self.node_warnings()).collect()
     }

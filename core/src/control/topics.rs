@@ -224,8 +224,8 @@ fn check_claim(
 
 fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
     if config.compression.is_some() && image.feature_level < TOPIC_COMPRESSION_LEVEL {
-        let detail = "topic compression is available about ten minutes after the last broker was upgraded; until then omit \
-            compression, or compress in the producer";
+        let detail = "topic compression is not available until about ten minutes after all brokers are \
+            upgraded; until then omit compression, or compress in the producer";
         return Err(Refusal::NotYet { detail: detail.to_owned() });
     }
     let (wanted, floor) = (config.replication_factor, config.min_isr);

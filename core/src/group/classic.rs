@@ -89,7 +89,7 @@ pub enum MemberError {
     #[error("the member is not in the group")]
     Unknown,
     /// The member has joined again since that generation.
-    #[error("the generation is not the member's current one")]
+    #[error("the generation id in the request is not the member's current generation id")]
     StaleGeneration,
     /// The member must join again to learn its partitions.
     #[error("the member must join the group again")]

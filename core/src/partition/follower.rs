@@ -134,7 +134,8 @@ impl Replicas {
         let high_watermark =
             self.replicas.get(&item.partition).map_or(0, |replica| replica.log.high_watermark);
         let detail = format!(
-            "the leader of epoch {} has different records at {offset}, below the high watermark {high_watermark}",
+            "the leader of epoch {} and this replica have different records at offset {offset}, which is \
+             below the high watermark {high_watermark}",
             item.leader_epoch
         );
         self.alarm(Invariant::R5, item.partition, detail);

@@ -31,7 +31,7 @@ macro_rules! codes {
             }
             /// Returns a sentence about when it is answered.
             pub fn about(self) -> &'static str {
-                match self { $(Self::$name => concat!($($doc),*).trim_ascii(),)* Self::Other => "An error code of a newer broker." }
+                match self { $(Self::$name => concat!($($doc),*).trim_ascii(),)* Self::Other => "An error code that only newer Pubsub versions know." }
             }
             /// Returns the short text that is the same for every problem of this code.
             pub fn title(self) -> &'static str {
@@ -79,7 +79,7 @@ codes! {
     /// The topic exists with a different partition count or different settings.
     TopicExists = "TOPIC_EXISTS", 409, "Topic exists";
     /// The topic has a different owner, which is in `owner`.
-    TopicOwned = "TOPIC_OWNED", 409, "Topic owned by another";
+    TopicOwned = "TOPIC_OWNED", 409, "Topic has a different owner";
     /// `if_empty=true` was set, and the topic has records.
     TopicNotEmpty = "TOPIC_NOT_EMPTY", 409, "Topic not empty";
     /// The replication factor exceeds the number of brokers, or fewer than `min_isr` brokers are alive.
@@ -104,7 +104,7 @@ codes! {
     /// A producer with the same id and a higher epoch has taken over.
     ProducerFenced = "PRODUCER_FENCED", 403, "Producer fenced";
     /// The log does not end where the publisher expects.
-    UnexpectedEnd = "UNEXPECTED_END", 412, "Unexpected end of the log";
+    UnexpectedEnd = "UNEXPECTED_END", 412, "Unexpected log end offset";
     /// A record or batch exceeds the size limit.
     RecordTooLarge = "RECORD_TOO_LARGE", 413, "Record too large";
     /// The request body exceeds the size limit.

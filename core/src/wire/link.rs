@@ -71,7 +71,7 @@ pub enum FrameError {
         length: usize,
     },
     /// No such kind.
-    #[error("there is no request of kind {kind}")]
+    #[error("request kind {kind} is not known to this broker")]
     Kind {
         /// What was claimed.
         kind: u8,

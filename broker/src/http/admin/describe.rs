@@ -78,7 +78,8 @@ pub(crate) async fn topic(
 #[utoipa::path(
     get, path = "/replicas/{topic}", tag = "read",
     params(("topic" = String, Path, description = "The topic's name")),
-    responses((status = 200, description = "The top-level fields describe partition 0; `partitions` lists all of them", body = TopicReplicas), (status = 404, description = "TOPIC_NOT_FOUND", body = Problem))
+    responses((status = 200, description = "The top-level fields describe partition 0; the `partitions` \
+        field describes every partition", body = TopicReplicas), (status = 404, description = "TOPIC_NOT_FOUND", body = Problem))
 )]
 pub(crate) async fn replicas(
     State(app): State<App>,

@@ -43,7 +43,8 @@ const LIFE: Duration = Duration::from_secs(600);
             at the oldest retained event. If omitted, a stream sends only new events, and a JSON list \
             contains the newest events"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of events in a list; default 100"),
-        ("Last-Event-ID" = Option<String>, Header, description = "Overrides `after`; browsers send it when they reconnect"),
+        ("Last-Event-ID" = Option<String>, Header, description = "Continue after the event with this id. \
+            This header overrides `after`; browsers send the header when they reconnect"),
     ),
     responses(
         (status = 200, description = "Events, oldest first", content(

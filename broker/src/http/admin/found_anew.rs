@@ -13,7 +13,7 @@ use pubsub_core::wire::error::Problem;
 /// Returns the metadata and replicas that this broker still has, even if it cannot join its cluster.
 #[utoipa::path(
     get, path = "/admin/brokers/{broker}/recover", tag = "admin",
-    params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
+    params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
     responses(
         (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = Remains),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or this broker \
@@ -36,7 +36,7 @@ pub(crate) async fn recovery_state(
 /// `pubsub cluster recover` chooses the broker and first reports what will be missing.
 #[utoipa::path(
     post, path = "/admin/brokers/{broker}/recover", tag = "admin", request_body = FoundAnewRequest,
-    params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
+    params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
     responses(
         (status = 200, description = "The broker is now the controller", body = BrokerDescription),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \
@@ -58,7 +58,7 @@ pub(crate) async fn recover(
 /// Older name of `GET /admin/brokers/{broker}/recover`.
 #[utoipa::path(
     get, path = "/admin/brokers/{broker}/found-anew", tag = "admin",
-    params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
+    params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
     responses(
         (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = Remains),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or this broker \
@@ -76,7 +76,7 @@ pub(crate) async fn remains(
 /// Older name of `POST /admin/brokers/{broker}/recover`.
 #[utoipa::path(
     post, path = "/admin/brokers/{broker}/found-anew", tag = "admin", request_body = FoundAnewRequest,
-    params(("broker" = u32, Path, description = "The id of the broker that receives the request")),
+    params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
     responses(
         (status = 200, description = "The broker is now the controller", body = BrokerDescription),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \

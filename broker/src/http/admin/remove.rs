@@ -21,8 +21,9 @@ use pubsub_core::wire::error::Problem;
         ("name" = String, Path, description = "The topic's name"),
         ("if_empty" = Option<bool>, Query, description = "Delete the topic only if all of its partitions are \
             empty and no delayed records are waiting to be published to it"),
-        ("owner_uid" = Option<String>, Query, description = "Delete the topic only if it has no `owner` \
-            (such as the Kubernetes resource that manages it), or if its owner has this `uid`"),
+        ("owner_uid" = Option<String>, Query, description = "If set, the deletion is refused when the \
+            topic's `owner` has a different `uid`. The owner is whatever manages the topic, such as a \
+            Kubernetes resource. A topic without an owner passes this check"),
     ),
     responses(
         (status = 200, description = "The deletion is committed by a majority of the voting \

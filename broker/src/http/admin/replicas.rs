@@ -24,7 +24,7 @@ use tokio::time::Instant;
         ("broker_id_to_add" = u32, Query, minimum = 0, description = "The broker to add as a replica"),
     ),
     responses(
-        (status = 200, description = "Committed; the replica is catching up", body = ReplicasChanged),
+        (status = 200, description = "The replica was added, and is catching up with the leader", body = ReplicasChanged),
         (status = 400, description = "UNKNOWN_BROKER, INVALID_REPLICAS", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: the broker cannot accept replicas now", body = Problem),
@@ -53,7 +53,7 @@ pub(crate) async fn add_replica(
         ("broker" = u32, Path, description = "The broker to add as a replica"),
     ),
     responses(
-        (status = 200, description = "Committed; the replica joins the ISR once it has caught up", body = ReplicasChanged),
+        (status = 200, description = "The replica was added, and joins the ISR once it has caught up", body = ReplicasChanged),
         (status = 400, description = "UNKNOWN_BROKER, INVALID_REPLICAS", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: the broker cannot accept replicas now", body = Problem),

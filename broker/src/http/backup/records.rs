@@ -64,7 +64,8 @@ pub(crate) async fn export_records(
     params(
         ("topic" = String, Path, description = "The topic's name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
-        ("from" = Option<u64>, Query, minimum = 0, description = "The expected log end offset before the import; default 0"),
+        ("from" = Option<u64>, Query, minimum = 0, description = "The offset at which the partition's log \
+            must end before this import; default 0"),
         ("end" = Option<u64>, Query, minimum = 0, description = "The log end offset after the import; default: the end of the last batch"),
     ),
     request_body(content((Vec<u8> = "application/vnd.pubsub.batch"))),

@@ -152,8 +152,9 @@ fn may_have(operation: &mut Operation, name: &str, description: &str, schema: Ob
 }
 
 fn minds_owner(operation: &mut Operation) {
-    let description = "Apply the change only if the topic has no `owner` (such as the Kubernetes resource \
-        that manages it), or if its owner has this `uid`";
+    let description = "If set, the change is refused when the topic's `owner` has a different `uid`. The \
+        owner is whatever manages the topic, such as a Kubernetes resource. A topic without an owner \
+        passes this check";
     may_have(operation, "owner_uid", description, ObjectBuilder::new().schema_type(Type::String).build());
 }
 

@@ -121,8 +121,8 @@ pub(super) fn read<'a>(headers: &'a HeaderMap, body: &'a Bytes) -> ServiceResult
         (_, None) => {}
         (Body::One(record), Some(_)) => add_metadata(record, headers)?,
         (Body::Many(_) | Body::Lines(_) | Body::Batch { .. }, Some(name)) => {
-            let msg =
-                "this header applies only to a single record: set key and headers in each record of the body";
+            let msg = "this HTTP header is allowed only when the body is a single record: instead, \
+                set the key and headers fields in each record of the body";
             return Err(ServiceError::field("value_error", &["header", name], msg));
         }
     }

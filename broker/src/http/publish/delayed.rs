@@ -50,7 +50,8 @@ impl Publish<'_> {
                 (done, last_ms)
             }
             Body::Batch { plain, .. } if plain.is_gap() || plain.producer().is_some() => {
-                let msg = "a batch with delay_ms must have records and no producer id";
+                let msg = "a batch with delay_ms must contain at least one record, and must not have a \
+                    producer id";
                 return Err(ServiceError::field("value_error", &["body"], msg));
             }
             Body::Batch { plain, .. } => {

@@ -86,7 +86,11 @@ pub(crate) fn read_json(body: &[u8]) -> ServiceResult<JsonBody<'_>> {
     }
     let records = records.into_iter().enumerate().map(|(index, fields)| {
         if fields.records.is_some() {
-            return Err(ServiceError::field("value_error", &["body", "records"], "records can't be nested"));
+            return Err(ServiceError::field(
+                "value_error",
+                &["body", "records"],
+                "an entry of the records array cannot have its own records field",
+            ));
         }
         fields.record(&["body", "records", &index.to_string()])
     });
@@ -288,7 +292,8 @@ impl<'a> Fields<'a> {
         let beside = given.iter().zip(FIELDS).find_map(|(given, name)| given.map(|_| name));
         match beside.or(self.unknown.as_deref()) {
             Some(name) => {
-                let msg = "this field is not allowed next to the records field: set it inside each record";
+                let msg = "this field is not allowed at the top level of a body that has a records array: \
+                    set the field inside each record";
                 Err(ServiceError::field(UNKNOWN_FIELD, &["body", name], msg))
             }
             None => Ok(()),

@@ -30,8 +30,8 @@ impl Publish<'_> {
             return Ok(());
         }
         Err(unavailable(format!(
-            "records with a kafka field need feature level {KAFKA_LEVEL}, which the cluster has not reached: \
-             retry about ten minutes after all brokers have been upgraded"
+            "records with a kafka field are not accepted until the cluster enables newer features (feature \
+             level {KAFKA_LEVEL}): retry about ten minutes after all brokers have been upgraded"
         )))
     }
 }

@@ -33,18 +33,21 @@ const RECORDS_DEFAULT: u32 = 100;
         ("group_id" = Option<String>, Query, description = "Read as a member of this consumer group. The \
             topic's partitions are divided among the group's members"),
         ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group"),
-        ("instance" = Option<String>, Query, description = "A random id of this process, the same as in \
-            `/subscribe`. It distinguishes processes that use the same `consumer_id`"),
-        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "The last `member_epoch` that this \
-            group member received. If the consumer is still a member, it keeps its partitions. If not, the \
-            request fails with MEMBER_FENCED"),
+        ("instance" = Option<String>, Query, description = "A random id that your client process chooses \
+            once and sends with each request, including `/subscribe`. The broker uses the id to tell apart \
+            processes that use the same `consumer_id`"),
+        ("member_epoch" = Option<u64>, Query, minimum = 0, description = "The `member_epoch` value from \
+            the last response that this consumer received. If the consumer is still in the group, it keeps \
+            its partitions. If the consumer is no longer in the group, the request fails with \
+            MEMBER_FENCED"),
         ("from_offset" = Option<String>, Query, description = "Start here instead of after the committed offset: an offset, or \
             `partition:offset,…`"),
         ("max_records" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Maximum number of records; default 100"),
         ("max_bytes" = Option<u64>, Query, minimum = 1, description = "Approximate maximum size in bytes; at least one record is returned"),
         ("timeout_ms" = Option<u64>, Query, minimum = 0, maximum = 60000, description = "How long to wait for a record, in \
             milliseconds; default 15000, capped at 55000"),
-        ("prefer_replica" = Option<i64>, Query, description = "Broker to read from; ignored unless it is a live replica"),
+        ("prefer_replica" = Option<i64>, Query, description = "Id of the broker to read from. Ignored if \
+            that broker is down or has no replica of the partition"),
     ),
     responses(
         (status = 200, description = "Committed records, possibly none", body = Polled),

@@ -50,18 +50,20 @@ const RECORDS: u32 = 500;
             topic's partitions are divided among the group's members"),
         ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group. \
             If a stream with the same consumer name is already open, that older stream is closed"),
-        ("instance" = Option<String>, Query, description = "A random id of this process, the same as in \
-            `/subscribe`. It distinguishes processes that use the same `consumer_id`"),
+        ("instance" = Option<String>, Query, description = "A random id that your client process chooses \
+            once and sends with each request, including `/subscribe`. The broker uses the id to tell apart \
+            processes that use the same `consumer_id`"),
         ("member_epoch" = Option<u64>, Query, minimum = 0, description = "When reconnecting, send the last \
             `member_epoch` that you received, together with `instance`. The request is refused if another \
             instance has taken over the consumer name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Read only this partition; not allowed with a group"),
-        ("from" = Option<String>, Query, description = "Where to start in a partition without a committed offset: `earliest` \
-            (default), `latest`, an offset (for a group or consumer, at most the log end), `timestamp:<ms since 1970>`, or an RFC \
-            3339 time"),
+        ("from" = Option<String>, Query, description = "Where to start in a partition that has no \
+            committed offset: `earliest` (default), `latest`, an offset, `timestamp:<ms since 1970>`, or \
+            an RFC 3339 time. With `group_id` or `consumer_id`, an offset past the end of the partition is \
+            treated as `latest`"),
         ("commit" = Option<String>, Query, description = "With `auto` (default), the broker commits a \
-            record's offset once it has sent later events on the stream. With `manual`, you commit offsets \
-            with `POST /commit`"),
+            record's offset after sending the record and at least one later event. The broker does not \
+            wait for you to process the record. With `manual`, you commit offsets with `POST /commit`"),
         ("Last-Event-ID" = Option<String>, Header, description = "Continue after this event; browsers send it when they reconnect"),
     ),
     responses(

@@ -93,8 +93,8 @@ fn check_removal(image: &Image, name: &TopicName, broker: BrokerId) -> ServiceRe
     let refused = |text: String| Err(ServiceError::new(ErrorCode::InvalidReplicas, text));
     if first.is_some_and(|first| first.leader == Some(broker)) {
         return refused(
-            "Cannot remove the owner. Reassign ownership first. The owner is the broker that \
-            leads partition 0: elect another leader for that partition."
+            "Cannot remove the owner. Reassign ownership first. Here, the owner means the broker that \
+             leads partition 0. Elect another leader for partition 0, then remove the replica."
                 .to_owned(),
         );
     }

@@ -77,7 +77,8 @@ pub(crate) async fn import(
     let end = service.end_of(&topic, partition).await?;
     if progress.clone().before(end) != progress {
         let detail = format!(
-            "the imported progress is past the end of partition {} of {name} (offset {end}): import the partition's records first",
+            "the consumer offsets to import are past the end of partition {} of {name} (offset {end}): \
+             import the partition's records first",
             progress.partition
         );
         return Err(ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(progress.partition));

@@ -42,7 +42,7 @@ pub(crate) async fn configure(
     if request.dead_letters.is_some_and(|mode| !mode.is_own())
         && !service.await_level(ALL_DEAD_LETTERS_LEVEL, patience()).await
     {
-        let detail = "dead_letters=all is available ten minutes after the last broker was upgraded";
+        let detail = "dead_letters=all is not available yet: upgrade all brokers, then wait ten minutes";
         return Err(ServiceError::new(ErrorCode::Unsupported, detail));
     }
     change.begin = match request.from {
@@ -92,8 +92,8 @@ fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
         return fault(
             "filter",
             format!(
-                "a condition's header, equals and prefix can each have at most \
-            {WORK_CONDITION_BYTES_MAX} bytes"
+                "in a filter condition, the fields header, equals and prefix can each have at most \
+                 {WORK_CONDITION_BYTES_MAX} bytes"
             ),
         );
     }

@@ -28,8 +28,9 @@ impl TopicAltered {
         let warning = (keys_moved && topic.config.compact).then(|| {
             format!(
                 "{} is compacted and partitions were added to it, so some keys now map to a different \
-                 partition: new values and tombstones for such a key do not remove its records from the old \
-                 partition; to remove them, publish a tombstone for the key to the old partition",
+                 partition. New values and tombstones for such a key go to the new partition, so the key's \
+                 older records stay in the old partition. To remove those records, publish a tombstone for \
+                 the key to the old partition",
                 topic.name
             )
         });
