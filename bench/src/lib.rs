@@ -31,13 +31,14 @@ pub struct Args {
     /// The kind of load to generate.
     #[arg(value_enum)]
     mode: Mode,
-    /// Broker URL; if you give a list, only the first is used. Requests go to the topic's leader unless --spread is set.
+    /// Broker URL; if you give a list, only the first is used. The command asks this broker which broker leads the topic, and
+    /// sends the load to that leader unless --spread is set.
     #[arg(long, env = "PUBSUB_BROKERS", default_value = "http://127.0.0.1:8081")]
     brokers: String,
     /// The topic to publish to or read from; it must already exist.
     #[arg(long, default_value = "bench")]
     topic: String,
-    /// Number of connections. Each has one request in flight, or one per stream with --streams.
+    /// Number of connections. Each connection sends one request at a time, unless you set --streams.
     #[arg(long, default_value_t = 64)]
     clients: usize,
     /// Concurrent HTTP/2 streams per connection; 0 uses HTTP/1.1.

@@ -53,8 +53,8 @@ pub struct Args {
     /// appears as a single broker.
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_PORT")]
     kafka_outside_port: Option<u16>,
-    /// Advertised host:port of --kafka-outside-port; use the same value on every broker [default: localhost and that port, which
-    /// suits kubectl port-forward].
+    /// Advertised host:port of --kafka-outside-port; use the same value on every broker [default: localhost and the port in
+    /// --kafka-outside-port, for use with kubectl port-forward].
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_ADVERTISED")]
     kafka_outside_advertised: Option<String>,
     /// Advertised URL of the client listener [default: http://HOST:PORT].
@@ -145,7 +145,7 @@ pub struct Args {
     /// Log filter, e.g. "info" or "pubsub_broker=debug".
     #[arg(long, env = "PUBSUB_LOG", default_value = "info")]
     pub(crate) log: String,
-    /// Exit when standard input is closed. For supervisors.
+    /// Exit when standard input is closed. This makes the broker stop with the process that started it.
     #[arg(long, hide = true)]
     pub(crate) stop_on_stdin_eof: bool,
 }

@@ -25,8 +25,8 @@ Start here:
   pubsub subscribe demo-topic --group-id g
 
 Commands connect to the brokers that --brokers names. Without that option, they use the environment variable
-PUBSUB_BROKERS, or else BROKER_API. The default is http://127.0.0.1:8081, :8082 and :8083. One address is
-enough: the other brokers are discovered automatically.";
+PUBSUB_BROKERS, or else BROKER_API. If neither variable is set, they connect to ports 8081, 8082 and 8083 on
+127.0.0.1. One address is enough: the other brokers are discovered automatically.";
 
 const LOCAL_EXAMPLES: &str = "\
 Examples:
@@ -45,9 +45,9 @@ Examples:
   pubsub bench bulk --topic bench --clients 4 --records 1000
   pubsub bench poll --topic bench --clients 8 --seconds 10
 
-The result is one line of JSON with the throughput in records per second and the request latency. The benchmark
-fills the topic with dummy records, so use a topic that you created only for benchmarks. To
-compare two setups, measure them in turn: A, B, A, B.";
+The result is one line of JSON with the throughput in records per second and the request latency. The
+benchmark fills the topic with dummy records, so use a topic that you created only for benchmarks. To compare
+two setups, run the benchmark several times and alternate between the setups.";
 
 const CHECK_EXAMPLES: &str = "\
 Examples:
@@ -69,7 +69,7 @@ pub(crate) struct Cli {
 /// All commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a whole cluster on this machine: the brokers and their discovery service
+    /// Run a whole cluster on this machine: the brokers, and the discovery service through which they find each other
     #[command(after_help = LOCAL_EXAMPLES)]
     Local(LocalArgs),
     /// Create, list, describe, alter and delete topics

@@ -32,18 +32,19 @@ use tokio::time::Instant;
 
 pub(crate) const EXAMPLES: &str = "\
 Examples:
-  pubsub backup backup-monday                    all topics, consumer offsets, queues and grants
+  pubsub backup backup-monday                    all topics, consumer offsets, work queues and access rules
   pubsub backup /mnt/backups/monday --topic orders --topic events
   pubsub restore backup-monday --brokers http://new-cluster:8081
 
-The cluster keeps running during a backup. Each partition is saved up to one point in time, which is recorded
-in the backup's manifest.json. To resume an interrupted backup, run the same command again.
+The cluster keeps running during a backup. Each partition is saved as it was at one point in time, so records
+that are published later are not in the backup. That point in time is written to the backup's manifest.json.
+To resume an interrupted backup, run the same command again.
 
 Only an administrator can back up grants (access rules). If anything is left out of the backup, the command
 lists it. The backup files are not encrypted, so restrict access to the directory as you do to the cluster.";
 
 /// What a backup in the first format lacks.
-const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, jobs acknowledged out of order, \
+const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without a group, out-of-order work queue acknowledgements, \
 and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
 take a new backup after you upgrade the brokers";
 /// How long a command looks for brokers that answer: longer than the loss of some.
@@ -58,7 +59,8 @@ const STORE_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct BackupArgs {
     /// A new or empty local directory; to resume an interrupted backup, give its directory
     dir: PathBuf,
-    /// Include only this topic, and skip grants; can be repeated [default: all]
+    /// Back up only this topic. Repeat the option for more topics. With this option, grants (access rules) are not backed up
+    /// [default: all topics]
     #[arg(long = "topic", value_name = "NAME")]
     topics: Vec<String>,
     /// Show no progress
@@ -133,7 +135,9 @@ async fn go_on(client: &Client, args: &BackupArgs, begun: Manifest) -> Result<Ma
         return Err(Failure::usage(text).hint("choose another directory"));
     }
     if !args.topics.is_empty() {
-        return Err(Failure::usage("a resumed backup keeps its original topics: omit --topic"));
+        return Err(Failure::usage(
+            "the topics of an interrupted backup cannot be changed: to resume it, omit --topic",
+        ));
     }
     if !args.quiet {
         say(&format!("[info] resuming the backup that was started at {}", begun.started));

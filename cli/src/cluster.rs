@@ -24,11 +24,13 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Commands on the whole cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// List the brokers, whether each is ready, and which broker each regards as the controller
+    /// List the brokers. For each broker, show whether it is ready and which controller it reports
     #[command(
         after_help = "Examples:\n  pubsub cluster status\n  pubsub cluster status -o json\n\nExit code 1 means that a broker is unreachable or not ready, or that brokers disagree on the controller. \
-                      A drained broker does not affect the exit code unless it is a voter (one of the brokers that vote on \
-                      metadata changes). The command warns on standard error if a broker cannot vote, if a broker's disk is \
+                      A drained broker (one whose replicas were all moved to other brokers) affects the exit code only if \
+                      it is a voter. Voters are the brokers that elect the controller and vote on metadata changes. \
+                      The command warns on standard error if a voter is unable to vote, \
+                      if a broker's disk is \
                       nearly full, or if several voters run on the same node."
     )]
     Status {
@@ -37,7 +39,7 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Show cluster events, as recorded by one broker
+    /// Show the cluster events, such as leader changes, that one broker has recorded
     #[command(
         after_help = "Examples:\n  pubsub cluster events\n  pubsub cluster events --follow -o json\n\n\
                       Each broker keeps its own list of events. Use --broker to query the same broker each time."
@@ -56,7 +58,8 @@ pub(crate) enum ClusterCommand {
                       command as a preStop hook.\n\n\
                       The command waits until two conditions are met. First, a majority of the voters (the brokers that \
                       vote on metadata changes) must still be running after this broker stops. Second, every topic must \
-                      still have enough in-sync replicas. If all other brokers are stopping too, the command does not wait \
+                      still have enough in-sync replicas to accept publishes without this broker. \
+                      If all other brokers are stopping too, the command does not wait \
                       for these conditions."
     )]
     Leave(leave::LeaveArgs),

@@ -46,8 +46,8 @@ fn line_start() -> &'static str {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Brokers")]
 pub(crate) struct Connection {
-    /// Broker addresses, separated by commas [default: the environment variable PUBSUB_BROKERS, then BROKER_API, then the default
-    /// addresses of `pubsub local`]
+    /// Broker addresses, separated by commas [default: the environment variable PUBSUB_BROKERS if it is set, otherwise the
+    /// variable BROKER_API, otherwise ports 8081 to 8083 on 127.0.0.1]
     #[arg(long, value_name = "URLS")]
     brokers: Option<String>,
     /// The broker to try first

@@ -6,8 +6,8 @@ use pubsub_core::wire::error::ErrorCode;
 use std::process::ExitCode;
 
 /// What every `--help` ends with.
-pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done · 1 failed, or differences found · 2 invalid usage · \
-3 no broker could be reached · 4 rejected by a broker · 5 outcome unknown · 130 interrupted";
+pub(crate) const EXIT_CODES: &str = "Exit codes: 0 done · 1 failed, or a check found differences · 2 invalid usage · \
+3 no broker could be reached · 4 rejected by a broker · 5 unknown whether the request took effect · 130 interrupted";
 
 /// Why a command did not do what it was asked.
 #[derive(Debug)]
@@ -100,8 +100,8 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
              in a grant: see `pubsub token --help`"
         }
         "GROUP_NOT_EMPTY" => {
-            "stop the group's consumers and workers first. If one of them crashed, wait until its session timeout \
-             has passed, and until the visibility timeout of any records in flight has passed"
+            "stop the group's consumers and workers first. If one of them crashed, wait until its session times out. \
+             If a crashed worker was processing records, also wait for their visibility timeout (--ack-wait)"
         }
         _ => return None,
     })

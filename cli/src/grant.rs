@@ -31,7 +31,7 @@ pub(crate) enum GrantCommand {
         #[command(flatten)]
         connection: Connection,
     },
-    /// Revoke a grant; open streams that the grant authorized are closed within seconds
+    /// Delete a grant (an access rule). Streaming reads that depend on this grant are closed within seconds
     #[command(after_help = "Example:\n  pubsub grant delete billing")]
     Delete {
         /// Name of the grant

@@ -43,12 +43,12 @@ pub(crate) enum GroupCommand {
     /// Change how a group processes a topic as a work queue; settings that you omit keep their values
     #[command(after_help = set::EXAMPLES)]
     Set(set::SetArgs),
-    /// Reset the offsets of an inactive group
+    /// Reset a group's committed offsets; stop the group's consumers first
     #[command(after_help = "Examples:\n  pubsub group reset billing --to earliest\n  \
                             pubsub group reset billing --topic events --partition 2 --to 1500\n  \
                             pubsub group reset billing --to 2026-05-01 --dry-run")]
     Reset(reset::ResetArgs),
-    /// Delete an inactive group and its committed offsets
+    /// Delete a group and its committed offsets; stop the group's consumers first
     #[command(after_help = "Example:\n  pubsub group delete billing")]
     Delete {
         /// Name of the group

@@ -52,7 +52,8 @@ pub(crate) struct LocalArgs {
     /// Base port for traffic between brokers: broker N listens on this port plus N
     #[arg(long, value_name = "PORT", default_value_t = 5000)]
     election_port_base: u16,
-    /// Base port for Kafka clients: broker N listens on this port plus N [default: 9091, if the resulting ports are free]
+    /// Base port for Kafka clients: broker N listens on this port plus N [default: 9091; if the default ports are in use, the
+    /// cluster starts without Kafka listeners]
     #[arg(long, value_name = "PORT")]
     kafka_port_base: Option<u16>,
     /// Port of the discovery service
@@ -134,7 +135,10 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
         None => claim_kafka_ports(&mut plan),
     };
     if plan.kafka_port_base.is_none() {
-        say(&format!("the ports for Kafka clients are in use; continuing without them ({KAFKA_OPTION})"));
+        say(&format!(
+            "the ports for Kafka clients are in use; starting without Kafka listeners. To choose other ports, \
+            use {KAFKA_OPTION}"
+        ));
     }
     Ok((plan, kafka_claim))
 }
@@ -183,7 +187,7 @@ fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
         Err(error) => return Err(Failure::local(format!("can't read {}: {error}", file.display()))),
     };
     let founders: u32 = written.trim().parse().map_err(|_| {
-        Failure::local(format!("{} holds {written:?}, not a number of brokers", file.display()))
+        Failure::local(format!("{} should contain the number of brokers, not {written:?}", file.display()))
     })?;
     if plan.brokers < founders {
         return Err(Failure::usage(format!(

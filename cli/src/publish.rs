@@ -104,8 +104,8 @@ pub(crate) struct PublishArgs {
     /// Delay delivery by this time, such as 90s, 10m or 7d; at most 30d
     #[arg(long, value_name = "TIME", value_parser = delay, conflicts_with = "acks")]
     delay: Option<Duration>,
-    /// If the broker's response to a publish is lost, exit instead of retrying, so that no record is published twice. You do not
-    /// need this option with `--acks all`, where retries never create duplicates
+    /// If a record was sent but the broker's response never arrives, exit instead of retrying, so that no record is published
+    /// twice. You do not need this option with `--acks all`, where retries never create duplicates
     #[arg(long)]
     at_most_once: bool,
     /// How long to retry when no broker accepts a record, such as 30s or 5m [default: 60s, or 15s for records typed at a terminal]
@@ -249,7 +249,7 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     report.finish();
     match outcome {
         Err(failure) if lines.is_array() => {
-            Err(failure.hint("the input is a JSON array: line N means element N"))
+            Err(failure.hint("the input is a JSON array, so \"line N\" here means element N of the array"))
         }
         outcome => outcome,
     }

@@ -52,14 +52,15 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) struct RestoreArgs {
     /// The directory that `pubsub backup` wrote
     dir: PathBuf,
-    /// Restore only this topic, and skip grants; can be repeated [default: all]
+    /// Restore only this topic. Repeat the option for more topics. With this option, grants (access rules) are not restored
+    /// [default: all topics]
     #[arg(long = "topic", value_name = "NAME")]
     topics: Vec<String>,
     /// Replication factor of the restored topics; use this option if the new cluster has fewer brokers [default: each topic's
     /// replication factor in the backup]
     #[arg(long, visible_alias = "replication-factor", value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_FACTOR_MAX)))]
     rf: Option<u32>,
-    /// Do not restore grants
+    /// Do not restore grants (access rules)
     #[arg(long)]
     no_grants: bool,
     /// Only verify the files and list their contents, without contacting a broker
@@ -211,7 +212,8 @@ impl<'a> Restore<'a> {
             let republished = match probe {
                 Ok(()) => Ok(too_old),
                 Err(error) if is_unsupported(&error) && !is_plain => {
-                    let hint = "this backup requires brokers of 0.3.0 or later; if you just upgraded them, wait ten minutes";
+                    let hint = "restoring this backup requires broker version 0.3.0 or later; if you just upgraded \
+                        the brokers, retry in ten minutes";
                     failures.add_about("import".to_owned(), Failure::from(error).hint(hint));
                     return None;
                 }
@@ -239,7 +241,8 @@ impl<'a> Restore<'a> {
         }
         if targets.iter().any(|target| target.republished) {
             say(
-                "[WARN] records are published again, so they get new timestamps and their offsets start at 0. To keep \
+                "[WARN] the records are restored by publishing them as new records, so they get new timestamps and \
+                 their offsets start at 0. To keep \
                  the original timestamps and offsets, you need the `manage` permission, and the brokers must have \
                  been running 0.3.0 or later for ten minutes",
             );

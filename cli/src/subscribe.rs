@@ -51,9 +51,9 @@ committed an offset yet. With --no-commit, --from applies to all partitions.
 
 With --group-id or --consumer-id, the command commits a record's offset after it has printed the record. If
 the output goes to a pipe, the command commits only after the next program has read the record from the pipe.
-Most programs read more input than they use, so `| head -1` can cause records to be committed that you never
-see. To avoid that, limit the number of records with --max, or use the `work` command, which acknowledges each
-record separately.
+For example, `| head -1` can read many records from the pipe although it shows only one, and all of those
+records are then committed. To avoid that, limit the number of records with --max, or use the `work` command,
+which acknowledges each record separately.
 
 You can give --from a time in three ways. A duration such as 90s, 10m, 2h or 3d means that long ago. A date or
 time looks like 2026-05-01, 2026-05-01T09:00 or 2026-05-01T09:00:00Z. A Unix timestamp is written as
@@ -80,7 +80,7 @@ pub(crate) struct SubscribeArgs {
     #[arg(long, value_name = "CONSUMER")]
     consumer_id: Option<String>,
     /// Where to start: `earliest`, `latest`, an offset, a duration (10m means ten minutes ago), or a time (2026-05-01T09:00)
-    /// [default: after the committed offset]
+    /// [default: after the committed offset, or at the oldest record if no offset is committed]
     #[arg(long, visible_alias = "from-offset", value_name = "WHERE", value_parser = start::place)]
     from: Option<Start>,
     /// Start with the newest N records across all partitions
@@ -101,7 +101,7 @@ pub(crate) struct SubscribeArgs {
     /// Do not commit offsets. With this option, --from applies even if the group has committed offsets
     #[arg(long)]
     no_commit: bool,
-    /// Read from the broker with this id, for partitions of which that broker has a replica
+    /// Read a partition from the broker with this id whenever that broker has a replica of the partition
     #[arg(long, value_name = "ID")]
     prefer_replica: Option<u32>,
     /// What every worker does, said by older scripts.
@@ -137,7 +137,8 @@ impl SubscribeArgs {
 pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
     if args.key.is_some() && args.commits() {
         return Err(Failure::usage(
-            "with --key, records with other keys would be committed without being printed",
+            "--key cannot be used while committing offsets: records with other keys would be committed \
+             without being printed",
         )
         .hint("add --no-commit, or leave out --group-id and --consumer-id"));
     }

@@ -36,8 +36,8 @@ pub(crate) struct TokenArgs {
     /// How long the ticket is valid, such as 30m or 8h
     #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = duration)]
     life: Duration,
-    /// Read the cluster secret, which signs the ticket, from this data directory of `pubsub local` [default: read the secret from
-    /// PUBSUB_CLUSTER_SECRET, which is set in the cluster's pods]
+    /// The data directory of a `pubsub local` cluster. The command reads the cluster secret from this directory and signs the
+    /// ticket with it [default: read the secret from PUBSUB_CLUSTER_SECRET, which is set in the cluster's pods]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Give the ticket the permissions of this Kubernetes service account instead of administrator rights

@@ -68,7 +68,7 @@ pub(crate) enum TopicCommand {
     #[command(after_help = "Examples:\n  pubsub topic move events --partition 2 --to 4,1,5\n  \
                             pubsub topic move events --cancel")]
     Move(moves::MoveArgs),
-    /// Elect new partition leaders: the preferred replicas, or a given broker
+    /// Elect new partition leaders: each partition's preferred replica, or a broker that you choose
     #[command(after_help = "Examples:\n  pubsub topic elect events\n  \
                             pubsub topic elect events --partition 2 --broker-id 4\n  \
                             pubsub topic elect events --partition 2 --unclean --yes-lose-records")]
@@ -83,8 +83,8 @@ pub(crate) enum TopicCommand {
         /// Delete the topic only if it holds no records
         #[arg(long)]
         if_empty: bool,
-        /// Proceed only if the topic's owner (the program that manages it, such as the operator) has this uid, or the topic has
-        /// no owner
+        /// Fail if the topic has an owner whose uid differs from this one. An owner is a program that manages the topic, such as
+        /// the Pubsub Kubernetes operator
         #[arg(long, value_name = "UID")]
         owner_uid: Option<String>,
         /// Do not ask for confirmation
@@ -135,7 +135,8 @@ pub(crate) struct CreateArgs {
     /// Elect an out-of-sync replica when no in-sync replica is available; this can lose acknowledged records
     #[arg(long)]
     unclean_election: bool,
-    /// The program that manages the topic, such as the operator, as a JSON object. The object's `uid` field identifies this owner
+    /// Set the topic's owner: the program that manages the topic, such as the Pubsub Kubernetes operator. Give a JSON object
+    /// whose `uid` field identifies the owner
     #[arg(long, value_name = "JSON", value_parser = json)]
     owner: Option<Value>,
     /// If the topic already exists, replace its current owner with the one in --owner
@@ -161,8 +162,8 @@ pub(crate) struct AlterArgs {
     /// Do not wait until the replicas for a new --rf have been added or removed
     #[arg(long)]
     no_wait: bool,
-    /// Minimum number of in-sync replicas needed to accept a publish. If the topic uses the default minimum, changing `--rf`
-    /// adjusts the minimum too
+    /// Minimum number of in-sync replicas needed to accept a publish. The default is 2 with three or more replicas, otherwise 1.
+    /// If the topic uses that default, the minimum is recalculated when you change `--rf`
     #[arg(long)]
     min_isr: Option<u32>,
     /// Delete records older than this, such as 90m, 12h or 7d; `none` keeps them forever
@@ -186,12 +187,12 @@ pub(crate) struct AlterArgs {
     /// Elect an out-of-sync replica when no in-sync replica is available; this can lose acknowledged records
     #[arg(long, value_name = "true|false")]
     unclean_election: Option<bool>,
-    /// The program that manages the topic, such as the operator, as a JSON object. The object's `uid` field identifies this
-    /// owner. `null` removes the owner
+    /// Set the topic's owner: the program that manages the topic, such as the Pubsub Kubernetes operator. Give a JSON object
+    /// whose `uid` field identifies the owner. `null` removes the owner
     #[arg(long, value_name = "JSON", value_parser = json)]
     owner: Option<Value>,
-    /// Proceed only if the topic's owner (the program that manages it, such as the operator) has this uid, or the topic has no
-    /// owner
+    /// Fail if the topic has an owner whose uid differs from this one. An owner is a program that manages the topic, such as the
+    /// Pubsub Kubernetes operator
     #[arg(long, value_name = "UID")]
     owner_uid: Option<String>,
     /// Apply --owner even if the topic already has a different owner

@@ -44,9 +44,9 @@ The command's exit code decides what happens to the record:
   100        permanent failure: moved to the dead-letter topic, TOPIC.dead, without retries
   126, 127   the command is missing or not executable: the record returns to the queue; the worker stops
   others     retried after 1 s, 4 s, 16 s and so on; dead-lettered after ten attempts
-When a command fails, the last line that it wrote to standard error is stored as the failure reason. A failure
-does not count as an attempt if the worker's own standard output is closed or goes to a full disk. In that
-case the record returns to the queue, and the worker stops.
+When a command fails, the last line that it wrote to standard error is stored as the failure reason. If a
+command fails while the worker's own standard output is unwritable (closed, or on a full disk), the worker
+stops. The record then returns to the queue, and the failure does not count as an attempt.
 
 You can start any number of workers, on any machines. Each record goes to one worker at a time, and records
 with the same key are processed in order. A record might be delivered twice, for example after a crash.
@@ -69,7 +69,7 @@ pub(crate) struct WorkArgs {
     /// Run up to N commands at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=WORKERS_MAX))]
     workers: u16,
-    /// Retry failed records after this time, such as 30s or 5m [default: 1s, then four times longer each time]
+    /// Retry failed records after this time, such as 30s or 5m [default: 1s before the first retry, then 4s, 16s and so on]
     #[arg(long, value_name = "TIME", value_parser = delay)]
     delay: Option<Duration>,
     /// Stop a command that runs longer than this, and retry its record

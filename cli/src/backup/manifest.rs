@@ -200,7 +200,7 @@ impl Manifest {
         }
         if let Some((topic, _)) = manifest.logs().find(|(_, log)| log.start > log.end) {
             return Err(wrong(format!(
-                "a partition of topic {} ends before it starts, according to its saved offsets",
+                "for a partition of topic {}, the saved start offset is greater than the saved end offset",
                 topic.name
             )));
         }

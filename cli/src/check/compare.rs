@@ -98,7 +98,7 @@ impl Difference {
             offset: holds_below,
             field: "offset",
             left: broker,
-            left_holds: format!("only offsets below {holds_below} although it is in sync"),
+            left_holds: format!("only offsets below {holds_below}, yet is listed as in sync"),
             right: broker,
             right_holds: format!("other replicas hold all offsets below {end}"),
         }
@@ -113,7 +113,9 @@ impl Difference {
             left: broker,
             left_holds: format!("no record at offset {offset}"),
             right: broker,
-            right_holds: "another replica has that record, and no newer record has its key".to_owned(),
+            right_holds: "another replica has that record, and compaction cannot have removed it, \
+                because no newer record has its key"
+                .to_owned(),
         }
     }
 }

@@ -70,15 +70,19 @@ async fn until_drained(client: &Client, mut state: BrokerDescription) -> Result<
 
 fn described(broker: &BrokerDescription) -> String {
     let id = broker.broker_id;
-    let vote = if broker.voter && broker.draining { "; it still votes on metadata" } else { "" };
+    let vote = if broker.voter && broker.draining {
+        "; it still votes on changes to the cluster metadata"
+    } else {
+        ""
+    };
     match broker.state {
         BrokerStanding::Drained => format!("broker {id} is drained: it holds no replicas{vote}"),
         _ if broker.draining => format!(
-            "broker {id} is draining: it leads {} and holds {} partition(s){vote}",
+            "broker {id} is draining: it leads {} partition(s) and holds {} replica(s){vote}",
             broker.leads, broker.holds
         ),
         _ => format!(
-            "broker {id} is not draining: it leads {} and holds {} partition(s)",
+            "broker {id} is not draining: it leads {} partition(s) and holds {} replica(s)",
             broker.leads, broker.holds
         ),
     }

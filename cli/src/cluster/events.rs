@@ -60,7 +60,8 @@ async fn follow(admin: &Admin, after: Option<String>, output: OutputArgs) -> Res
                 }
             }),
             Observed::Reset => say(
-                "events may be missing here: the broker that now sends them has a different event history",
+                "some events may be missing at this point in the output: the command is now reading from a \
+                 broker whose list of events does not continue the events shown above",
             ),
         }
         if let Some(text) = crate::output::failure() {

@@ -27,8 +27,8 @@ the only voter.
 Without --lost, the command changes nothing and only reports which data would be missing after a recovery.
 Records that were stored only on the lost volumes are LOST.
 
-After the recovery, start the lost brokers with empty volumes. These brokers then get their replicas back and
-become voters again.";
+After the recovery, start the lost brokers with empty volumes. These brokers then copy their partitions from
+the other brokers and become voters again.";
 
 /// How long partitions without a copy in sync are given to others: some of those must register first.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
@@ -118,7 +118,7 @@ async fn survivor(client: &Client, address: &str) -> Result<Option<Survivor>, Fa
     };
     if let Some(leader) = controller.leader_id {
         let text = format!("broker {leader} is controller: the cluster works and needs no recovery");
-        return Err(Failure::local(text).hint("`pubsub cluster status` shows what is missing"));
+        return Err(Failure::local(text).hint("`pubsub cluster status` shows which brokers are down"));
     }
     // The older name of the route, which brokers of every release have.
     let path = format!("/admin/brokers/{}/found-anew", controller.broker_id);
@@ -201,7 +201,7 @@ fn shown(plan: &Plan) -> String {
     let (broker, address) = (plan.broker, &plan.address);
     if plan.founded {
         let begun =
-            format!("broker {broker} ({address}) is controller; start the lost brokers on empty volumes");
+            format!("broker {broker} ({address}) is controller now; start the lost brokers on empty volumes");
         return match plan.incomplete.len() {
             0 => begun,
             count => format!(
@@ -212,14 +212,17 @@ fn shown(plan: &Plan) -> String {
     }
     let lost: String = plan.lost.iter().map(|id| format!(" --lost {id}")).collect();
     let missing = match plan.incomplete.len() {
-        0 => "Every partition has a replica that was in sync, according to that metadata.".to_owned(),
+        0 => {
+            "Every partition has a replica that survived and that this metadata lists as in sync.".to_owned()
+        }
         count => format!(
-            "{count} partition(s) have no replica that was in sync, according to that metadata:\n\n{rows}"
+            "According to that broker's metadata, {count} partition(s) have lost all of their in-sync replicas:\n\n{rows}"
         ),
     };
     let next = match plan.lost.is_empty() {
-        true => "Every voter responds, so an election may be in progress. If there is still no controller in a minute, \
-                 find the voters that were started from an old copy of their volume, and name them with --lost."
+        true => "All voters (the brokers that elect the controller) are reachable, so an election may be in progress. \
+            If there is still no controller in a minute, check whether any voters were started from an old copy \
+            of their volume. Then run this command again with --lost ID for each of those voters."
             .to_owned(),
         false => format!("If the lost volumes cannot be restored, run:\n  pubsub cluster recover{lost} --brokers {address}"),
     };

@@ -25,7 +25,7 @@ pub(crate) struct LeaveArgs {
     /// secret in PUBSUB_CLUSTER_SECRET
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:5000")]
     peer: String,
-    /// Wait at least this long, so that there is time to route clients to other brokers
+    /// Wait at least this long, so that a load balancer or Kubernetes Service has time to route clients to other brokers
     #[arg(long, value_name = "SECONDS", default_value_t = 0)]
     linger: u64,
     /// Wait at most this long. If the broker still cannot be stopped safely, exit with code 1

@@ -20,7 +20,7 @@ Examples:
   pubsub group set mailers --topic orders --max-attempts 5 --ack-wait 2m
   pubsub group set mailers --topic orders --filter header:kind=order --filter key^=eu-
   pubsub group set mailers --topic orders --filter none --dead-letter-topic none
-  pubsub group set mailers --topic orders --from latest       before its first worker starts
+  pubsub group set mailers --topic orders --from latest       run this before the group's first worker starts
   pubsub group set alerts --topic orders.dead --dead-letters all
   pubsub group describe mailers                               shows the settings
 
@@ -47,12 +47,12 @@ pub(crate) struct SetArgs {
     /// within this time [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = ack_wait)]
     ack_wait: Option<Duration>,
-    /// The dead-letter topic; `none` restores the default, TOPIC.dead
+    /// The dead-letter topic. `none` restores the default, which is the name in --topic followed by `.dead`
     #[arg(long, value_name = "TOPIC|none")]
     dead_letter_topic: Option<String>,
-    /// Applies when --topic is a dead-letter topic. With `own`, the group receives only the records that this group
-    /// dead-lettered; those of other groups are skipped and counted. With `all`, it receives every group's dead letters [default:
-    /// own]
+    /// Which records the group receives if --topic is a dead-letter topic. With `own`, the group receives only the records that
+    /// it dead-lettered itself, and `pubsub group describe` shows how many other records were skipped. With `all`, the group also
+    /// receives the records that other groups dead-lettered [default: own]
     #[arg(long, value_name = "own|all", value_parser = dead_letter_mode)]
     dead_letters: Option<DeadLetterMode>,
     /// Process records that have the same key one at a time, in order [default: true]
@@ -178,14 +178,18 @@ pub(super) fn shown(work: &WorkStatus) -> String {
     let skipped = match work.skipped_dead_letters {
         0 => String::new(),
         count => format!(
-            ", {count} of other groups skipped (to receive them, set --dead-letters all and reset the group)"
+            ", {count} of other groups skipped (to receive the records that other groups dead-lettered, \
+             set --dead-letters all and reset this group's offsets)"
         ),
     };
     // Brokers never copy a dead letter again, whatever the settings.
     let destination = if let Some(error) = &work.dead_letter_error {
-        format!("the job stays open: {error}")
+        format!("the record stays in the queue, because it cannot be dead-lettered: {error}")
     } else if work.topic.ends_with(DEAD_LETTERS) {
-        format!("dead letters stay in this topic, and other records go to {}", work.dead_letter_topic)
+        format!(
+            "dead letters stay in this topic; a record that was never dead-lettered before goes to {}",
+            work.dead_letter_topic
+        )
     } else {
         format!("to {}", work.dead_letter_topic)
     };

@@ -81,7 +81,7 @@ impl LocalPlan {
         for (port, purpose, option) in &ports {
             if let Some(other) = seen.insert(*port, purpose.clone()) {
                 return Err(format!(
-                    "port {port} would serve both {other} and {purpose}: choose another {option}"
+                    "port {port} would be used twice, for {other} and for {purpose}: choose another {option}"
                 ));
             }
         }

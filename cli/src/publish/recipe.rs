@@ -153,7 +153,7 @@ fn record_of(line: &str, keep_partition: bool) -> Result<(Option<u32>, NewRecord
         None => printed.json_value().map_err(|error| Refusal::new(error.to_string()))?,
         Some(Encoding::Base64) => {
             let text = serde_json::from_str::<String>(printed.value.get())
-                .map_err(|_| Refusal::new("with value_encoding, value must be a string"))?;
+                .map_err(|_| Refusal::new("value must be a string when value_encoding is set"))?;
             NewRecord::binary(&decoded("value", &text)?)
         }
     };

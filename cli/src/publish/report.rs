@@ -96,7 +96,8 @@ impl Report {
             }
             Some(behind) => failure.hint(format!(
                 "{acked} record(s) were published, {behind} of them after line {line}; \
-                 --from-line {line} continues at that line, but publishes those later records again"
+                 you can continue with --from-line {line}, but the records after that line that were \
+                 already published will be duplicated"
             )),
         }
     }

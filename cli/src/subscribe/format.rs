@@ -16,9 +16,9 @@ use std::io::{Error, IsTerminal, Write};
 /// How a record is printed: each on one line, whatever it holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Only the value. Text and binary data that fit on one line are printed unchanged. Text that does not fit on one line is
-    /// printed as a JSON string, and binary data that does not fit is printed as base64. Other values, such as objects and
-    /// numbers, are printed as JSON
+    /// Only the value. Text and binary values are printed unchanged unless they contain a line break (or, on a terminal,
+    /// characters that would control the terminal). In that case, text is printed as a JSON string and binary data as base64.
+    /// Other values, such as objects and numbers, are printed as JSON
     Value,
     /// The whole record as one line of JSON
     Json,

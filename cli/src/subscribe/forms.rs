@@ -74,8 +74,8 @@ impl Forms {
                     if page.log_start > from {
                         say(&format!(
                             "[WARN] in partition {partition}, the records before offset {} were deleted while this command \
-                             was reading them: any of these records that came from a Kafka producer is printed without \
-                             the `kafka` field, which an exact copy needs",
+                             was reading them. Those that came from Kafka producers are printed without the `kafka` field \
+                             (their original Kafka form), so publishing this output does not create exact copies of them",
                             page.log_start
                         ));
                     }
@@ -87,7 +87,8 @@ impl Forms {
                 {
                     say(
                         "[WARN] until all brokers are upgraded, records from Kafka producers are printed without the \
-                         `kafka` field, so publishing this output does not create exact copies of them",
+                         `kafka` field (their original Kafka form), so publishing this output does not create exact \
+                         copies of them",
                     );
                     self.is_unsupported = true;
                 }

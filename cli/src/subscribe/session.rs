@@ -137,7 +137,8 @@ impl<'a> Session<'a> {
             }
             if stalled >= READER_BRIEF_TIMEOUT && std::mem::take(&mut reports) {
                 self.info(
-                    "waiting for the reader of the pipe: records are committed once they have been read",
+                    "waiting for the reader of the pipe (the program that receives this output): \
+                     a record is committed only after that program has read it",
                 );
             }
             self.commit_if_due().await;
@@ -231,7 +232,8 @@ impl<'a> Session<'a> {
         let end = ends.values().max().copied().unwrap_or_default();
         if short.len() < ends.len() {
             self.warn(&format!(
-                "partitions {short:?} end before offset {offset}: their existing records are skipped"
+                "partitions {short:?} have not reached offset {offset} yet, so the records that are \
+                 already in these partitions are skipped"
             ));
             return Ok(());
         }

@@ -21,8 +21,8 @@ pub(crate) struct CreateAllArgs {
     /// A YAML or JSON file that lists the topics; `-` reads standard input. The file can contain request bodies for `POST
     /// /admin/topics`, the output of `pubsub topic list -o json`, or Kubernetes `Topic` manifests
     file: PathBuf,
-    /// For topics that already exist, replace the owner (the program that manages the topic, such as the operator) with the owner
-    /// in the file
+    /// For topics that already exist, replace the owner (the program that manages the topic, such as the Pubsub Kubernetes
+    /// operator) with the owner in the file
     #[arg(long)]
     take_ownership: bool,
     #[command(flatten)]
@@ -53,7 +53,7 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
     }
     if !declared.left_out.is_empty() {
         say(&format!(
-            "[WARN] ignored settings that do not apply to this command: {}",
+            "[WARN] these settings in the file were ignored, because this command cannot apply them: {}",
             list(&declared.left_out)
         ));
     }

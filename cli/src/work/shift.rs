@@ -137,7 +137,7 @@ impl<'a> Shift<'a> {
                 self.hopeless.set(self.hopeless.get() + 1);
                 Err(Failed::permanent(reason))
             }
-            Outcome::Stopped => Err(Failed::release("its worker was interrupted")),
+            Outcome::Stopped => Err(Failed::release("the worker was interrupted")),
             Outcome::CannotRun(reason) => {
                 let given_back = Failed::release(&reason);
                 self.broken.take();

@@ -123,8 +123,8 @@ impl Transport {
             }
             Trust::Unknown => {
                 return Err(unreached(format!(
-                    "{broker}: not used, because the cluster id is unknown, so the client cannot verify that \
-                     this broker belongs to the cluster"
+                    "{broker}: the client did not use this broker. The client does not know the cluster id yet, \
+                     so it cannot verify that this broker belongs to the cluster"
                 )));
             }
         };

@@ -37,7 +37,7 @@ impl Renewal {
                 // Any other failure may pass before the record's time is up.
             }
             tokio::time::sleep_until(until.unwrap_or(due)).await;
-            tracing::warn!(%topic, %receipt, "a handler ran longer than the work_max setting: its record may be redelivered");
+            tracing::warn!(%topic, %receipt, "a handler ran longer than `work_max` allows, so its record might be redelivered");
         });
         Self { _task: task }
     }

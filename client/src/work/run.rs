@@ -77,7 +77,7 @@ impl<'a> Run<'a> {
                 Some(Ok(taken)) => taken,
                 Some(Err(error)) if passes(&error) && self.answered.load(Ordering::Relaxed) => {
                     self.free_call();
-                    tracing::warn!(topic = %self.worker.config.topic, %error, "could not take a record");
+                    tracing::warn!(topic = %self.worker.config.topic, %error, "could not fetch a record from the work queue");
                     self.pause().await;
                     continue;
                 }
