@@ -116,6 +116,7 @@ pub(crate) enum Principal {
     Somebody { access: Access, known: Result<Credential, Denied>, via: Option<Via> },
 }
 
+const KEY_REMOVED: &str = "the key that signed the token has been removed";
 const WHOLE: &str = "no holder of this lock panics";
 
 fn remember<K: std::hash::Hash + Eq, V>(in_map: &RwLock<HashMap<K, V>>, key: K, value: V) {
@@ -190,10 +191,12 @@ impl Access {
         }
         let mut signed_by = None;
         let (subject, ends) = if token.starts_with(TICKET_PREFIX) {
-            let read = self.0.secret.as_ref().and_then(|secret| ticket::read(secret, token));
+            let read = self.0.secret.as_ref().and_then(|secret| ticket::claims(secret, token));
             let why = "the ticket (a token from `pubsub token`, or a session cookie) was not signed with \
                 this cluster's secret, or is truncated";
-            read.ok_or_else(|| Denied::Unknown(why.to_owned()))?
+            let claims = read.ok_or_else(|| Denied::Unknown(why.to_owned()))?;
+            signed_by = claims.key.map(|fingerprint| self.signing_key(&fingerprint)).transpose()?;
+            (claims.subject, claims.expires_ms)
         } else if token.starts_with(TOKEN_PREFIX) {
             let digest = Sha256::digest(token.as_bytes());
             // Its grant says when it ends.
@@ -217,6 +220,15 @@ impl Access {
         Ok(found)
     }
 
+    /// Returns the listed key that has this fingerprint.
+    fn signing_key(&self, fingerprint: &str) -> Result<Arc<serde_json::Value>, Denied> {
+        let refusal =
+            if self.is_ready() { Denied::Unknown(KEY_REMOVED.to_owned()) } else { Denied::Undecided };
+        let keys = self.0.images.borrow().as_ref().and_then(|image| image.account_keys.clone());
+        let mut listed = keys.iter().filter_map(|keys| keys["keys"].as_array()).flatten();
+        listed.find(|key| account::fingerprint(key) == fingerprint).cloned().map(Arc::new).ok_or(refusal)
+    }
+
     /// Returns the principal for a subject that another broker has authenticated, or that is stored with a setting.
     pub(crate) fn on_behalf_of(&self, subject: Subject) -> Principal {
         match self.mode() {
@@ -238,7 +250,7 @@ impl Access {
         if let Some(key) = signed_by {
             let keys = self.0.images.borrow().as_ref().and_then(|image| image.account_keys.clone());
             if !keys.is_some_and(|keys| keys["keys"].as_array().is_some_and(|keys| keys.contains(key))) {
-                return Err(Denied::Unknown("the key that signed the token has been removed".to_owned()));
+                return Err(Denied::Unknown(KEY_REMOVED.to_owned()));
             }
         }
         Ok(subject)
@@ -435,10 +447,11 @@ impl Principal {
     /// Makes a ticket for the same one, for a page in a browser that can't send headers; `None` where there is no secret or nobody.
     /// It ends with the token that was shown: nobody who finds a ticket can have it renewed for ever.
     pub(crate) fn ticket(&self, life: Duration) -> Option<String> {
-        let Self::Somebody { access, known: Ok(Credential { subject, ends, .. }), .. } = self else {
+        let Self::Somebody { access, known: Ok(Credential { subject, ends, signed_by }), .. } = self else {
             return None;
         };
-        Some(ticket::issue_until(access.0.secret.as_ref()?, subject.clone(), life, *ends))
+        let key = signed_by.as_deref().map(account::fingerprint);
+        Some(ticket::issue_limited(access.0.secret.as_ref()?, subject.clone(), life, *ends, key))
     }
 }
 

@@ -7,11 +7,12 @@ use crate::peer::link::{LinkError, Links};
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, BrokerId, ControllerEpoch, TopicId, TopicName, TopicPartition};
-use pubsub_core::peer::{Applied, Change, Request, TopicChange};
+use pubsub_core::peer::{Applied, Change, Request, Start, TopicChange};
 use pubsub_core::wire::admin::TopicsCreated;
 use pubsub_core::wire::client::{METADATA_HEADER, Polled, TOPIC_ID_HEADER};
 use pubsub_core::wire::error::Problem;
 use pubsub_core::wire::link::{Kind, RequestHead, write_head};
+use pubsub_core::wire::moment::{Unit, time_meant};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::time::Duration;
@@ -59,6 +60,13 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
     let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     let (method, path, body) = match request {
         Request::ListOffset(at, start) => {
+            // It refuses times that look like another unit. They are long before, or long after, any record.
+            let unit = if let Start::Timestamp(ms) = start { time_meant(i128::from(*ms)) } else { None };
+            let start = match unit {
+                None | Some((Unit::Milliseconds, _)) => *start,
+                Some((Unit::Seconds, _)) => Start::Earliest,
+                Some(_) => Start::Latest,
+            };
             return Some((
                 records(image, *at, &format!("from={start}&max_records=1&max_bytes=1"))?,
                 Value::Null,

@@ -154,13 +154,15 @@ struct Conversation {
 
 impl Conversation {
     fn new(kafka: Kafka, via: Via) -> Self {
-        let cx = Context::new(kafka.service.access().who(None, Some(via)), "kafka", Some(via));
+        let (principal, connection) = (kafka.service.access().who(None, Some(via)), Connection::default());
+        let cx =
+            Context { connection: Some(connection.clone()), ..Context::new(principal, "kafka", Some(via)) };
         let login_deadline = kafka.service.access().requires_token().then(sasl::login_deadline);
         Self {
             kafka,
             via,
             cx,
-            connection: Connection::default(),
+            connection,
             login_deadline,
             client: String::new(),
             lines: HashMap::new(),

@@ -390,7 +390,10 @@ async fn an_offset_that_the_topic_does_not_have_is_refused_with_what_was_meant()
     let output = pubsub(&url, &["subscribe", "t", "--from", "1797646553000"], String::new()).await;
     let said = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{said}");
-    assert!(said.contains("the next record gets 1") && said.contains("timestamp:1797646553000"), "{said}");
+    assert!(
+        said.contains("the next record gets offset 1") && said.contains("timestamp:1797646553000"),
+        "{said}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

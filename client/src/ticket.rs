@@ -14,37 +14,53 @@ pub const TICKET_LIFE_MAX: Duration = Duration::from_secs(12 * 3_600);
 /// What no request signs.
 const METHOD: &str = "TICKET";
 
-#[derive(Serialize, Deserialize)]
-struct Said {
-    subject: Subject,
-    /// Milliseconds since 1970.
-    expires_ms: i64,
+/// What a ticket says.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Claims {
+    /// Whom it is for.
+    pub subject: Subject,
+    /// When it expires, in milliseconds since 1970.
+    pub expires_ms: i64,
+    /// The fingerprint of a service account signing key. The ticket is valid only while the cluster lists that key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 /// Makes a ticket for somebody. It lasts [`TICKET_LIFE_MAX`] at most.
 pub fn issue(secret: &PeerSecret, subject: Subject, life: Duration) -> String {
-    issue_until(secret, subject, life, i64::MAX)
+    issue_limited(secret, subject, life, i64::MAX, None)
 }
 
-/// Like [`issue`], but the ticket expires at `latest_ms` (milliseconds since 1970) at the latest.
-pub fn issue_until(secret: &PeerSecret, subject: Subject, life: Duration, latest_ms: i64) -> String {
+/// Like [`issue`], for a ticket that ends with another token: at `latest_ms` (milliseconds since 1970), or with its signing `key`.
+pub fn issue_limited(
+    secret: &PeerSecret,
+    subject: Subject,
+    life: Duration,
+    latest_ms: i64,
+    key: Option<String>,
+) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let expires = now + life.min(TICKET_LIFE_MAX);
-    let said =
-        Said { subject, expires_ms: i64::try_from(expires.as_millis()).unwrap_or(i64::MAX).min(latest_ms) };
-    let text = URL_SAFE_NO_PAD.encode(serde_json::to_vec(&said).expect("names and a number"));
+    let expires_ms = i64::try_from(expires.as_millis()).unwrap_or(i64::MAX).min(latest_ms);
+    let claims = serde_json::to_vec(&Claims { subject, expires_ms, key }).expect("names and a number");
+    let text = URL_SAFE_NO_PAD.encode(claims);
     let signature = secret.sign(METHOD, "", text.as_bytes());
     format!("{TICKET_PREFIX}{text}.{signature}")
 }
 
 /// Returns whom a ticket is for and when it ends, ms since 1970; `None` if this cluster did not sign it.
 pub fn read(secret: &PeerSecret, ticket: &str) -> Option<(Subject, i64)> {
+    claims(secret, ticket).map(|claims| (claims.subject, claims.expires_ms))
+}
+
+/// Returns all that a ticket says; `None` if this cluster did not sign it.
+pub fn claims(secret: &PeerSecret, ticket: &str) -> Option<Claims> {
     let (text, signature) = ticket.strip_prefix(TICKET_PREFIX)?.split_once('.')?;
     if !secret.verify(METHOD, "", text.as_bytes(), signature) {
         return None;
     }
-    let said: Said = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
-    Some((said.subject, said.expires_ms))
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
 }
 
 #[cfg(test)]

@@ -54,8 +54,9 @@ class RemoteReads:
             assert_same(self.sent, found, f"Kafka records through broker {broker}")
             for partition in PARTITIONS:
                 assert consumer.get_watermark_offsets(TopicPartition(TOPIC, partition), DEADLINE) == (0, self.rounds)
-            firsts = consumer.offsets_for_times([TopicPartition(TOPIC, number, 1) for number in PARTITIONS], DEADLINE)
-            assert [first.offset for first in firsts] == [0] * len(PARTITIONS)
+            for time in (1, 1_700_000_000, 1_700_000_000_000):
+                firsts = consumer.offsets_for_times([TopicPartition(TOPIC, no, time) for no in PARTITIONS], DEADLINE)
+                assert [first.offset for first in firsts] == [0] * len(PARTITIONS)
 
     def through_http(self, broker: int) -> None:
         offsets = dict.fromkeys(PARTITIONS, 0)

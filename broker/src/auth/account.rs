@@ -7,6 +7,7 @@ use ring::signature::{
     ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 /// How wrong clocks may be, ms.
 const CLOCKS_MS: i64 = 30_000;
@@ -17,6 +18,12 @@ fn decoded(text: &str) -> Option<Vec<u8>> {
 
 fn json(text: &str) -> Option<Value> {
     serde_json::from_slice(&decoded(text)?).ok()
+}
+
+/// Identifies a key by its numbers, whatever else is listed with it.
+pub(super) fn fingerprint(key: &Value) -> String {
+    let numbers = ["n", "e", "x", "y"].map(|name| key[name].as_str().unwrap_or_default()).join(".");
+    URL_SAFE_NO_PAD.encode(Sha256::digest(numbers))
 }
 
 /// Returns whether a key signed a text.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{select_all, try_join_all};
 use pubsub_core::control::image::Image;
-use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicPartition};
+use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::Fetched;
 use pubsub_core::kafka::requests::FetchFrom;
@@ -20,11 +20,15 @@ use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{
     AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER,
 };
-use pubsub_core::wire::error::Problem;
+use pubsub_core::wire::error::{ErrorCode, Problem};
 use pubsub_core::wire::link::{KafkaRequest, Kind, read_fetched, write_fetched, write_head};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// Most partitions that one reader waits on at such a broker, with a request each. More are probed in intervals.
+const WAITS_MAX: usize = 64;
+const PROBE_EVERY: Duration = Duration::from_millis(250);
 
 /// A [`pubsub_core::peer::FetchedPartition`] and its batches.
 type Part = (usize, Result<PageHead, Box<Problem>>, Bytes);
@@ -37,9 +41,11 @@ pub(super) async fn ask(
     image: &Image,
     timeout: Duration,
 ) -> Result<Bytes, LinkError> {
-    let plain = async |index: usize| {
+    let plain = async |index: usize, wait_ms: u64| {
         let FetchPartition { partition, from, .. } = fetch.partitions[index];
-        let Fetch { records_max, bytes_max, wait_ms, .. } = *fetch;
+        let Fetch { records_max, bytes_max, .. } = *fetch;
+        // It returns a batch whenever there is one, so watermarks are asked for past the end.
+        let from = if bytes_max == 0 && wait_ms == 0 { Offset::MAX } else { from };
         let query =
             format!("from={from}&max_records={records_max}&max_bytes={}&wait_ms={wait_ms}", bytes_max.max(1));
         let mut head = records(image, partition, &query).ok_or(LinkError::Older)?;
@@ -51,9 +57,16 @@ pub(super) async fn ask(
     let indices = 0..fetch.partitions.len();
     let parts = match fetch {
         Fetch { exact: true, .. } => stored(links, to, fetch, timeout).await?,
-        Fetch { bytes_max: 1.., .. } => vec![plain(0).await?],
-        Fetch { wait_ms: 0, .. } => try_join_all(indices.map(plain)).await?,
-        _ => vec![select_all(indices.map(|index| plain(index).boxed())).await.0?],
+        Fetch { bytes_max: 1.., .. } => vec![plain(0, 0).await?],
+        Fetch { wait_ms: wait_ms @ 1.., .. } if indices.len() <= WAITS_MAX => {
+            vec![select_all(indices.map(|index| plain(index, *wait_ms).boxed())).await.0?]
+        }
+        Fetch { wait_ms, .. } => {
+            if *wait_ms > 0 {
+                tokio::time::sleep(Duration::from_millis(*wait_ms).min(PROBE_EVERY)).await;
+            }
+            try_join_all(indices.map(|index| plain(index, 0))).await?
+        }
     };
     let (heads, bodies): (Vec<_>, Vec<_>) =
         parts.into_iter().map(|(index, head, body)| ((index, head), body)).unzip();
@@ -110,6 +123,11 @@ fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
     let log_end = match fetched.code {
         Code::None => high_watermark.max(from),
         Code::OffsetOutOfRange => high_watermark,
+        Code::CorruptMessage | Code::KafkaStorageError => {
+            let problem =
+                Problem::new(ErrorCode::Internal, "another broker could not read its log".to_owned());
+            return Some((index, Err(Box::new(problem)), Bytes::new()));
+        }
         _ => return Some((index, Err(nobody(partition.partition).0), Bytes::new())),
     };
     let mut body = Vec::new();

@@ -135,9 +135,15 @@ impl<'a> Reading<'a> {
             vec![me]
         } else if self.exact {
             let here = self.service.has_committed(cursor.at, cursor.from).then_some(me);
-            last.into_iter().chain(here).chain(entry.leader).collect()
+            here.into_iter().chain(entry.leader).collect()
         } else {
-            candidates(image, entry, me, last.or(self.prefer), self.sticky)
+            candidates(
+                image,
+                entry,
+                me,
+                last.filter(|id| entry.isr.contains(id)).or(self.prefer),
+                self.sticky,
+            )
         }
     }
 }

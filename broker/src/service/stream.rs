@@ -160,6 +160,11 @@ impl Follower {
         let (pages, kept) = tokio::join!(self.read(), self.commit());
         self.note(kept?);
         let filled = pages?;
+        if let Some((_, page)) = filled.pages.first()
+            && filled.pages.iter().all(|(_, page)| is_beyond(page.from, page.log_end))
+        {
+            return Err(beyond(&self.topic.name, page.partition, page.from, page.log_end));
+        }
         self.high_watermarks
             .extend(filled.pages.iter().map(|(_, page)| (page.partition, page.high_watermark)));
         Ok(Some(Event::Records(filled)))

@@ -397,3 +397,14 @@ async fn streams_have_a_bound_and_end_in_order_when_their_broker_stops() {
     cluster.start_broker(1);
     cluster.wait_broker_ready(1).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_far_past_the_end_follows_its_other_partitions_or_says_why_it_has_none() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "beyond", "rf=2&partitions=2").await;
+    let mut stream = open(&topic, 3, "", "0:-1,1:2000000").await;
+    publish(&topic, 1, 2, 1, "a").await;
+    assert_eq!(stream.next_of("record", SOON).await.unwrap().data["partition"], 0);
+    let mut stream = open(&topic, 3, "", "0:2000000,1:2000000").await;
+    assert_eq!(stream.next_of("error", SOON).await.unwrap().data["code"], "OFFSET_OUT_OF_RANGE");
+}

@@ -9,6 +9,7 @@ use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::memory::{Lease, no_memory};
 use crate::service::page::{Indexed, Page};
+use crate::service::topics::Topic;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -16,6 +17,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::peer::{Fetch, FetchPartition};
 use pubsub_core::wire::error::ErrorCode;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -54,7 +56,7 @@ struct Slot {
     failed_at: Vec<BrokerId>,
     /// Whether those are all that there are.
     is_exhausted: bool,
-    /// Whether the reader must hear of its page or error at once.
+    /// Whether its page or error cannot change by waiting.
     is_final: bool,
     /// A read found nothing below this offset, because compaction removed it; 0 if none came back empty.
     empty_below: Offset,
@@ -100,10 +102,6 @@ impl Slot {
         if self.error.as_ref().is_none_or(|earlier| earlier.code() != ErrorCode::CorruptRecord) {
             self.error = Some(error);
         }
-    }
-
-    fn refuse(&mut self, error: ServiceError) {
-        (self.page, self.error, self.is_final) = (None, Some(error), true);
     }
 }
 
@@ -220,7 +218,10 @@ impl Reading<'_> {
                 _ if failed < slots.len() => (now >= until, until.min(now + RETRY_PAUSE)),
                 _ => (now >= until && now + RETRY_PAUSE >= give_up, give_up.min(now + RETRY_PAUSE)),
             };
-            if is_over || self.service.is_stopping() || slots.iter().any(|slot| slot.is_final) {
+            // Only an exact reader hears of each partition by itself.
+            let finals = slots.iter().filter(|slot| slot.is_final).count();
+            if is_over || self.service.is_stopping() || (finals > 0 && (self.exact || finals == slots.len()))
+            {
                 break;
             }
             self.wait(&mut slots, wait_until).await;
@@ -232,12 +233,18 @@ impl Reading<'_> {
         filled.with(slots)
     }
 
-    /// Refuses the partitions that the caller may not read, or no longer.
+    /// Refuses the partitions that the caller may not read, or no longer, and those of deleted topics.
     fn authorize(&self, slots: &mut [Slot]) {
-        for topic in self.topics {
-            if let Err(denied) = self.cx.may_consume(topic.name.as_str(), self.group) {
-                let of_topic = slots.iter_mut().filter(|slot| slot.cursor.at.topic == topic.id);
-                of_topic.for_each(|slot| slot.refuse(denied.clone()));
+        let image = self.service.broker.image();
+        let refusal = |topic: &Topic| {
+            let is_gone = image.as_ref().is_none_or(|image| !image.topics.contains_key(&topic.id));
+            let denied = self.cx.may_consume(topic.name.as_str(), self.group).err();
+            Some((topic.id, denied.or_else(|| is_gone.then(|| topic_not_found(topic.name.as_str())))?))
+        };
+        let refused: BTreeMap<_, _> = self.topics.iter().filter_map(refusal).collect();
+        for slot in slots {
+            if let Some(error) = refused.get(&slot.cursor.at.topic) {
+                (slot.page, slot.error, slot.is_final) = (None, Some(error.clone()), true);
             }
         }
     }
@@ -403,14 +410,10 @@ impl Reading<'_> {
     /// Returns the replica to ask next, or notes that there is none.
     fn route(&self, image: Option<&Image>, slot: &mut Slot) -> Option<BrokerId> {
         let at = slot.cursor.at;
-        let Some((image, entry)) = image.and_then(|image| Some((image, image.partition(at)?))) else {
-            let topic = self.topics.iter().find(|topic| topic.id == at.topic);
-            slot.refuse(topic_not_found(topic.map_or("", |topic| topic.name.as_str())));
-            return None;
-        };
+        let last = slot.page.as_ref().map(|page| page.replica);
         let candidates =
-            self.candidates(image, entry, slot.cursor, slot.page.as_ref().map(|page| page.replica));
-        let next = candidates.into_iter().find(|replica| !slot.failed_at.contains(replica));
+            image.and_then(|image| Some(self.candidates(image, image.partition(at)?, slot.cursor, last)));
+        let next = candidates.into_iter().flatten().find(|replica| !slot.failed_at.contains(replica));
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
             // An exact reader that is bound to this broker looks for the leader itself.

@@ -215,15 +215,26 @@ async fn a_service_account_token_stops_working_when_its_signing_key_is_removed()
     for caller in [&removed, &kept] {
         caller.everywhere("/session", |session| session.status == 200).await?;
     }
+    let mut cookies = Vec::new();
+    for caller in [&removed, &kept] {
+        let login = caller.send(1, "POST /session", NO_BODY).await?;
+        let ticket = login.header("set-cookie").split(['=', ';']).nth(1).map(str::to_owned);
+        let cookie = caller.with_token(ticket);
+        cookie.everywhere("/session", |session| session.status == 200).await?;
+        cookies.push(cookie);
+    }
     set_keys(&[&new]).await?;
-    within("every broker refuses the token", scaled(REVOCATION_TIME), async || {
+    within("every broker refuses the token and its cookie", scaled(REVOCATION_TIME), async || {
         for via in 1..=3 {
-            let session = removed.send(via, "GET /session", NO_BODY).await?;
-            ensure!(session.status == 401, "{session}");
+            for caller in [&removed, &cookies[0]] {
+                let session = caller.send(via, "GET /session", NO_BODY).await?;
+                ensure!(session.status == 401, "{session}");
+            }
         }
         Ok(())
     })
     .await?;
+    cookies[1].everywhere("/session", |session| session.status == 200).await?;
     kept.everywhere("/session", |session| session.status == 200).await
 }
 
