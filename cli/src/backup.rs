@@ -107,7 +107,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     let client = args.connection.client(PATIENCE)?;
     let mut manifest = match Manifest::load(dir)? {
         Some(Manifest { finished: Some(at), .. }) => {
-            let text = format!("{} already contains a backup, completed at {at}", dir.display());
+            let text = format!("directory {} already contains a backup, completed at {at}", dir.display());
             return Err(Failure::usage(text).hint("choose another directory"));
         }
         Some(begun) => go_on(&client, &args, begun).await?,
@@ -131,7 +131,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
 
 async fn go_on(client: &Client, args: &BackupArgs, begun: Manifest) -> Result<Manifest, Failure> {
     if begun.cluster_id.is_some() && client.admin().metadata().await?.cluster_id != begun.cluster_id {
-        let text = format!("{} holds an incomplete backup of another cluster", args.dir.display());
+        let text = format!("directory {} holds an incomplete backup of another cluster", args.dir.display());
         return Err(Failure::usage(text).hint("choose another directory"));
     }
     if !args.topics.is_empty() {
@@ -153,7 +153,7 @@ async fn begin(client: &Client, args: &BackupArgs) -> Result<Manifest, Failure> 
         Ok(std::fs::read_dir(dir)?.next().is_none())
     };
     if !list().map_err(|error| at_path("use", dir, &error))? {
-        let text = format!("{} is not empty, and holds no backup", dir.display());
+        let text = format!("directory {} is not empty, and holds no backup to resume", dir.display());
         return Err(Failure::usage(text).hint("choose another directory"));
     }
     let admin = client.admin();
@@ -229,7 +229,7 @@ async fn leave_out_unreadable(client: &Client, manifest: &mut Manifest, named: b
         match Source::new(client, manifest.version, &topic, 0).end().await {
             Err(error) if error.code() == Some(ErrorCode::Forbidden) && named => return Err(error.into()),
             Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
-                manifest.omitted.push(format!("topic {}: the token is not allowed to read it", topic.name));
+                manifest.omitted.push(format!("topic {}: your token is not allowed to read it", topic.name));
             }
             // Any other error shows again when the topic is saved.
             Ok(_) | Err(_) => manifest.topics.push(topic),
@@ -238,7 +238,7 @@ async fn leave_out_unreadable(client: &Client, manifest: &mut Manifest, named: b
     manifest.drop_lost_positions();
     let what = if named { "groups" } else { "grants, and any other topics and groups" };
     manifest.omitted.push(format!(
-        "{what} that the token is not allowed to read, because it is not an administrator's token"
+        "{what} that your token is not allowed to read. To back up everything, use an administrator's token"
     ));
     Ok(())
 }

@@ -165,7 +165,7 @@ impl PartitionCheck<'_> {
             }
             notes.extend(short.iter().map(|replica| {
                 format!(
-                    "broker {} is not in sync and holds only offsets below {}",
+                    "the replica on broker {} is not in sync: it holds only the records before offset {}",
                     replica.broker,
                     replica.end()
                 )

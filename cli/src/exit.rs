@@ -85,9 +85,11 @@ impl Failure {
 fn hint_for(code: ErrorCode) -> Option<&'static str> {
     Some(match code.as_str() {
         "TOPIC_NOT_FOUND" => {
-            "create it with `pubsub topic create NAME`, or see what exists with `pubsub topic list`"
+            "create the topic with `pubsub topic create NAME`, or list the topics with `pubsub topic list`"
         }
-        "TOPIC_EXISTS" => "change it with `pubsub topic alter`, or inspect it with `pubsub topic describe`",
+        "TOPIC_EXISTS" => {
+            "change the topic with `pubsub topic alter`, or inspect it with `pubsub topic describe`"
+        }
         "GROUP_BUSY" => {
             "every partition already has a consumer in this group: stop one, or use another --group-id"
         }
@@ -96,8 +98,8 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
         }
         "STORAGE_FULL" => "free up disk space on the broker, or lower the topic's retention",
         "UNAUTHENTICATED" => {
-            "set PUBSUB_TOKEN to a ticket (a short-lived token), or to an application token whose hash is listed \
-             in a grant: see `pubsub token --help`"
+            "set PUBSUB_TOKEN to a valid token. To get one, see `pubsub token --help`. A token from \
+             `pubsub token new` is valid only after you add its hash to an access rule with `pubsub grant set`"
         }
         "GROUP_NOT_EMPTY" => {
             "stop the group's consumers and workers first. If one of them crashed, wait until its session times out. \

@@ -168,7 +168,7 @@ fn busy_failure(busy: &[BusyPort]) -> Failure {
         })
         .collect();
     Failure::local(lines.join("\n       ")).hint(format!(
-        "another `pubsub local` may be running: `ss -ltnp 'sport = :{}'` shows what holds a port",
+        "another `pubsub local` may be running: `ss -ltnp 'sport = :{}'` shows which process uses the port",
         busy[0].port
     ))
 }
@@ -187,15 +187,19 @@ fn founders(plan: &LocalPlan) -> Result<u32, Failure> {
         Err(error) => return Err(Failure::local(format!("can't read {}: {error}", file.display()))),
     };
     let founders: u32 = written.trim().parse().map_err(|_| {
-        Failure::local(format!("{} should contain the number of brokers, not {written:?}", file.display()))
+        Failure::local(format!(
+            "file {} should contain the number of brokers, but contains {written:?}",
+            file.display()
+        ))
     })?;
     if plan.brokers < founders {
         return Err(Failure::usage(format!(
-            "{} belongs to a cluster that was created with {founders} brokers; it can't run with only {}",
+            "data directory {} belongs to a cluster that was created with {founders} brokers; \
+             that cluster can't run with only {} broker(s)",
             plan.data.display(),
             plan.brokers
         ))
-        .hint(format!("run it with --brokers {founders}, or start over with another --data DIR")));
+        .hint(format!("use --brokers {founders}, or create a new cluster with another --data DIR")));
     }
     Ok(founders)
 }
@@ -215,8 +219,11 @@ fn secret(file: &Path) -> Result<String, Failure> {
     match std::fs::read_to_string(file) {
         Ok(text) if text.trim().len() >= SECRET_BYTES => return Ok(text.trim().to_owned()),
         Ok(_) => {
-            return Err(Failure::local(format!("{} is too short to be a cluster secret", file.display()))
-                .hint("delete the file to generate a new one"));
+            return Err(Failure::local(format!(
+                "the cluster secret in file {} is too short",
+                file.display()
+            ))
+            .hint("delete the file to generate a new secret"));
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => return Err(Failure::local(format!("can't read {}: {error}", file.display()))),

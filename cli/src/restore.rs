@@ -326,8 +326,10 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<()
         Ok(found) => {
             let (has, wants) = (found.partitions.len(), topic.logs.len());
             let text =
-                format!("the topic already exists with {has} partition(s), but the backup has {wants}");
-            return Err(Failure::local(text).hint("restore into a cluster without these topics"));
+                format!("the topic already exists with {has} partition(s), but in the backup it has {wants}");
+            return Err(
+                Failure::local(text).hint("restore into a cluster that does not have the backup's topics")
+            );
         }
         Err(error) if error.code() == Some(ErrorCode::TopicNotFound) => {}
         Err(error) => return Err(error.into()),

@@ -394,7 +394,7 @@ impl Consumer {
                 Ok(at) => {
                     if let Some(offset) = self.places.resumes(&partition) {
                         let (topic, partition) = (&self.config.topic, partition.partition);
-                        tracing::info!(%topic, partition, offset, "resumed at the committed offset; the requested start was ignored");
+                        tracing::info!(%topic, partition, offset, "the consumer resumed at the committed offset; the requested start position was ignored");
                         self.resumed.insert(partition, offset);
                     }
                     self.places.begin(&partition, at);

@@ -80,7 +80,7 @@ impl PartitionLog {
             batches.push(batch);
         }
         if !bytes.is_empty() {
-            return Err(malformed("the data ends in the middle of a batch".to_owned()));
+            return Err(malformed("the broker's response ends in the middle of a record batch".to_owned()));
         }
         Ok(BatchPage { batches, high_watermark, log_end })
     }

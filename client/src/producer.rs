@@ -273,8 +273,10 @@ impl Producer {
         }
         let published: PublishedMany = answer.json()?;
         if published.results.len() != count {
-            let reason =
-                format!("{count} records were sent, but the response lists {}", published.results.len());
+            let reason = format!(
+                "{count} records were sent, but the response has results for {} records",
+                published.results.len()
+            );
             return Err(PublishError::Unknown(CallError::Malformed { broker: answer.broker, reason }));
         }
         Ok(published.results.into_iter().map(|placed| self.delivery(&answer, placed)).collect())
@@ -293,7 +295,7 @@ impl Producer {
             return Ok(self.transport.send(request.deadline(self.left(begun))).await?);
         };
         let Ok(mut lane) = tokio::time::timeout(self.left(begun), lanes.lane(partition)).await else {
-            let last = format!("earlier records are still in flight to partition {partition}");
+            let last = format!("timed out waiting for earlier publishes to partition {partition} to finish");
             let waited = begun.elapsed();
             return Err(PublishError::No(CallError::Unavailable { tries: 0, waited, last }));
         };

@@ -18,7 +18,7 @@ pub enum RecordError {
     #[error("the value is not JSON: {0}")]
     NotJson(#[source] serde_json::Error),
     /// Larger than a broker takes.
-    #[error("the record has {bytes} bytes, the limit is {RECORD_BYTES_MAX}")]
+    #[error("the record is too large: it has {bytes} bytes, and the limit is {RECORD_BYTES_MAX} bytes")]
     TooLarge {
         /// Bytes of key, headers and value.
         bytes: usize,

@@ -106,7 +106,7 @@ impl LogReader {
         let length = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]) as usize;
         let damaged = |why: String| Failure::local(format!("{} is corrupt: {why}", self.path.display()));
         if !(HEADER_BYTES..=BATCH_BYTES_MAX).contains(&length) {
-            return Err(damaged(format!("a batch has an invalid length of {length} bytes")));
+            return Err(damaged(format!("a record batch has an invalid length of {length} bytes")));
         }
         bytes.resize(length, 0);
         self.file.read_exact(&mut bytes[HEADER_BYTES..]).map_err(unread)?;
@@ -139,8 +139,11 @@ pub(crate) fn verify(
     if found == (bytes, sha256.to_owned()) {
         return Ok(());
     }
-    let text = format!("{} is corrupt: its length or checksum does not match the manifest", path.display());
-    Err(Failure::local(text).hint("copy the backup again from its source, or use another one"))
+    let text = format!(
+        "backup file {} is corrupt: its length or checksum does not match the backup's manifest",
+        path.display()
+    );
+    Err(Failure::local(text).hint("copy the backup again from its source, or use another backup"))
 }
 
 #[cfg(test)]

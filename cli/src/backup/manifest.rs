@@ -188,7 +188,7 @@ impl Manifest {
                     wrong(text).hint("use the `pubsub` version that created the backup, or a newer one")
                 );
             }
-            None => return Err(wrong("it is not a backup manifest".to_owned())),
+            None => return Err(wrong("the file is not a backup manifest".to_owned())),
         }
         let manifest: Self = serde_json::from_value(value).map_err(|error| wrong(error.to_string()))?;
         let inside = |path: &Path| path.components().all(|part| matches!(part, Component::Normal(_)));
@@ -196,7 +196,10 @@ impl Manifest {
         if let Some((file, ..)) =
             files.chain(manifest.grants.iter().map(SavedFile::checksum)).find(|(file, ..)| !inside(file))
         {
-            return Err(wrong(format!("it refers to {}, which is outside the backup", file.display())));
+            return Err(wrong(format!(
+                "the manifest lists the file {}, which is outside the backup directory",
+                file.display()
+            )));
         }
         if let Some((topic, _)) = manifest.logs().find(|(_, log)| log.start > log.end) {
             return Err(wrong(format!(

@@ -98,7 +98,7 @@ impl Difference {
             offset: holds_below,
             field: "offset",
             left: broker,
-            left_holds: format!("only offsets below {holds_below}, yet is listed as in sync"),
+            left_holds: format!("only offsets below {holds_below}, although it is listed as in sync"),
             right: broker,
             right_holds: format!("other replicas hold all offsets below {end}"),
         }
@@ -128,11 +128,12 @@ impl fmt::Display for Finding {
             }
             Self::Difference(found) => write!(
                 f,
-                "offset {}: {} differs: broker {} has {}, broker {} has {}",
+                "two replicas disagree about the record at offset {}: its {} field differs: \
+                 broker {} has {}, but broker {} has {}",
                 found.offset, found.field, found.left, found.left_holds, found.right, found.right_holds
             ),
             Self::Unreadable { broker, offset, reason } => {
-                write!(f, "broker {broker} can't be read from offset {offset} on: {reason}")
+                write!(f, "can't read broker {broker}'s replica from offset {offset} onward: {reason}")
             }
         }
     }
@@ -244,7 +245,7 @@ fn missing(replicas: &[Replica], firsts: &[Offset]) -> Difference {
         left: holder.broker,
         left_holds: "a record".to_owned(),
         right: lacking.broker,
-        right_holds: "none".to_owned(),
+        right_holds: "no record".to_owned(),
     }
 }
 

@@ -41,7 +41,10 @@ pub(super) async fn run(args: EventsArgs) -> Result<(), Failure> {
     }
     let list = admin.events(args.after.as_deref(), args.limit).await?;
     if list.reset {
-        say(&format!("broker {} does not have the events after the requested id", list.broker_id));
+        say(&format!(
+            "broker {} does not have the events that follow the event id given in --after",
+            list.broker_id
+        ));
     }
     args.output.print(&list, listed);
     Ok(())
@@ -78,7 +81,10 @@ fn listed(list: &EventList) -> String {
     for event in &list.events {
         rows.add_row(columns(event));
     }
-    format!("as recorded by broker {}; continue with --after {}\n\n{rows}", list.broker_id, list.last_id)
+    format!(
+        "events as recorded by broker {}; to see later events, run this command with --after {}\n\n{rows}",
+        list.broker_id, list.last_id
+    )
 }
 
 fn columns(event: &ClusterEvent) -> [String; 4] {

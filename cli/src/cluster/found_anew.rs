@@ -200,8 +200,10 @@ fn shown(plan: &Plan) -> String {
     }
     let (broker, address) = (plan.broker, &plan.address);
     if plan.founded {
-        let begun =
-            format!("broker {broker} ({address}) is controller now; start the lost brokers on empty volumes");
+        let begun = format!(
+            "broker {broker} ({address}) is controller now. Next, start the brokers that lost their data, \
+                 each with an empty volume"
+        );
         return match plan.incomplete.len() {
             0 => begun,
             count => format!(
@@ -212,9 +214,7 @@ fn shown(plan: &Plan) -> String {
     }
     let lost: String = plan.lost.iter().map(|id| format!(" --lost {id}")).collect();
     let missing = match plan.incomplete.len() {
-        0 => {
-            "Every partition has a replica that survived and that this metadata lists as in sync.".to_owned()
-        }
+        0 => "According to that broker's metadata, every partition still has an in-sync replica.".to_owned(),
         count => format!(
             "According to that broker's metadata, {count} partition(s) have lost all of their in-sync replicas:\n\n{rows}"
         ),

@@ -169,7 +169,10 @@ pub(super) fn shown(work: &WorkStatus) -> String {
     let expired = if work.expired == 0 {
         String::new()
     } else {
-        format!(", {} removed by retention or compaction before they were acknowledged", work.expired)
+        format!(
+            ", {} record(s) removed by retention or compaction before they were acknowledged",
+            work.expired
+        )
     };
     let filtered = match work.filtered {
         0 => String::new(),
@@ -178,7 +181,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
     let skipped = match work.skipped_dead_letters {
         0 => String::new(),
         count => format!(
-            ", {count} of other groups skipped (to receive the records that other groups dead-lettered, \
+            ", {count} record(s) skipped because other groups dead-lettered them (to receive these records, \
              set --dead-letters all and reset this group's offsets)"
         ),
     };
@@ -187,7 +190,7 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         format!("the record stays in the queue, because it cannot be dead-lettered: {error}")
     } else if work.topic.ends_with(DEAD_LETTERS) {
         format!(
-            "dead letters stay in this topic; a record that was never dead-lettered before goes to {}",
+            "dead letters stay in this topic, and any other record moves to topic {}",
             work.dead_letter_topic
         )
     } else {
@@ -210,7 +213,11 @@ pub(super) fn shown(work: &WorkStatus) -> String {
         work.waiting_workers,
         work.max_attempts,
         HumanDuration(Duration::from_millis(work.ack_wait_ms)),
-        if work.ordered { "one record of a key at a time, in order" } else { "in any order" },
+        if work.ordered {
+            "records with the same key are delivered one at a time, in order"
+        } else {
+            "in any order"
+        },
         if filter.is_empty() { "all records".to_owned() } else { filter.join(" and ") },
         if work.dead_letters.is_own() { "own" } else { "all" },
         match work.from {

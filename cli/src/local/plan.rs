@@ -81,7 +81,8 @@ impl LocalPlan {
         for (port, purpose, option) in &ports {
             if let Some(other) = seen.insert(*port, purpose.clone()) {
                 return Err(format!(
-                    "port {port} would be used twice, for {other} and for {purpose}: choose another {option}"
+                    "port {port} would be used twice, for {other} and for {purpose}: \
+                     choose another port with {option}"
                 ));
             }
         }
@@ -90,8 +91,9 @@ impl LocalPlan {
 
     fn port(&self, base: u16, id: u32, option: &str) -> Result<u16, String> {
         let id = u16::try_from(id).expect("a local cluster has few brokers");
-        base.checked_add(id)
-            .ok_or_else(|| format!("{option} {base} needs ports above 65535: choose a lower base port"))
+        base.checked_add(id).ok_or_else(|| {
+            format!("with {option} {base}, the brokers would need ports above 65535: choose a lower port")
+        })
     }
 
     /// Returns the ports that can't be listened on now.

@@ -83,7 +83,7 @@ impl<'a> Fill<'a> {
             return Ok(());
         }
         let text = format!(
-            "restored partition {}/{} ends at offset {} instead of {count}",
+            "after the restore, topic {}, partition {} ends at offset {}, but should end at offset {count}",
             self.topic, self.log.partition, self.next
         );
         Err(Failure::local(text).hint("the backup is corrupt: use another one"))
@@ -107,9 +107,11 @@ impl<'a> Fill<'a> {
     }
 
     fn other_records(&self) -> Failure {
-        let text =
-            format!("{}/{} contains records that differ from the backup", self.topic, self.log.partition);
-        Failure::local(text).hint("restore into a cluster without these topics")
+        let text = format!(
+            "topic {}, partition {} already contains records that differ from the backup",
+            self.topic, self.log.partition
+        );
+        Failure::local(text).hint("restore into a cluster that does not have the backup's topics")
     }
 
     async fn send(&mut self) -> Result<(), Failure> {

@@ -119,7 +119,8 @@ impl<'a> Session<'a> {
         match self.sink.pending() {
             0 => Ok(()),
             count => Err(Failure::local(format!(
-                "{count} record(s) were not read from the pipe by the next program, and are not committed"
+                "the program that receives this command's output did not read {count} record(s), \
+                 so their offsets were not committed"
             ))
             .hint("read the output while this command runs, or write it to a file")),
         }
@@ -180,7 +181,7 @@ impl<'a> Session<'a> {
             let places: Vec<_> =
                 self.consumer.resumed().iter().map(|(partition, at)| format!("{partition}:{at}")).collect();
             self.info(&format!(
-                "--from is ignored: the group resumes at {} (partition:offset)",
+                "--from is ignored: the group resumes at its committed offsets, {} (partition:offset)",
                 places.join(", ")
             ));
         }
@@ -188,7 +189,7 @@ impl<'a> Session<'a> {
             Some(Start::Offset(offset)) if offset > 0 => Some(offset),
             Some(Start::Timestamp(ms)) if first && ms > jiff::Timestamp::now().as_millisecond() => {
                 self.warn(&format!(
-                    "{} is in the future: reading starts with the next record",
+                    "the --from time {} is in the future: reading starts with the next record that is published",
                     start::shown(ms)
                 ));
                 None
@@ -237,8 +238,10 @@ impl<'a> Session<'a> {
             ));
             return Ok(());
         }
-        let text =
-            format!("{} has no offset {offset} yet: the next record gets offset {end}", self.args.topic);
+        let text = format!(
+            "topic {} has no offset {offset} yet: the next record gets offset {end}",
+            self.args.topic
+        );
         let hint =
             start::meant_as(offset).unwrap_or_else(|| "use --from latest to read new records".to_owned());
         Err(Failure::usage(text).hint(hint))

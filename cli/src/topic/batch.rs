@@ -41,7 +41,9 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
     } else {
         bytes = std::fs::read(&args.file).map_err(unread)?;
     }
-    let wrong = |why: &str| Failure::usage(format!("{} is not a list of topics: {why}", args.file.display()));
+    let wrong = |why: &str| {
+        Failure::usage(format!("the input {} is not a list of topics: {why}", args.file.display()))
+    };
     // A byte-order mark is obeyed: some systems write UTF-16.
     let (text, encoding, is_damaged) = UTF_8.decode(&bytes);
     if is_damaged {

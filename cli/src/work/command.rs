@@ -107,12 +107,14 @@ impl Command {
         match (status.code(), cut) {
             (Some(0), _) => Outcome::Done,
             (_, Some(Cut::Interrupted)) => Outcome::Stopped,
-            (_, Some(Cut::TooLong)) => {
-                Outcome::Failed(format!("stopped after {} s, its time limit", self.time_limit.as_secs_f64()))
-            }
+            (_, Some(Cut::TooLong)) => Outcome::Failed(format!(
+                "the command was stopped at its time limit of {} s",
+                self.time_limit.as_secs_f64()
+            )),
             (Some(HOPELESS), None) => Outcome::Hopeless(or(format!("exit code {HOPELESS}"))),
             (Some(code), None) if NOT_RUN.contains(&code) => Outcome::CannotRun(format!(
-                "{name} exited with code {code}, which means that a shell could not run a command: {}",
+                "the program {name} exited with code {code}, which a shell returns when it cannot find \
+                 or execute a command: {}",
                 or("no error output".to_owned())
             )),
             (Some(code), None) => Outcome::Failed(or(format!("exit code {code}"))),
@@ -338,7 +340,10 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
         let command = |limit| Command::find(OsStr::new("sleep"), &arguments, limit).unwrap();
         let short = command(Duration::from_millis(10));
         let outcome = short.run("t", "g", &taken, std::future::pending()).await;
-        assert_eq!(outcome, Outcome::Failed("stopped after 0.01 s, its time limit".to_owned()));
+        assert_eq!(
+            outcome,
+            Outcome::Failed("the command was stopped at its time limit of 0.01 s".to_owned())
+        );
         let long = command(Duration::from_secs(600));
         assert_eq!(long.run("t", "g", &taken, std::future::ready(())).await, Outcome::Stopped);
     }

@@ -31,7 +31,7 @@ impl Renewal {
                 due += every;
                 let failed = transport.send(request.clone()).await.err();
                 if failed.is_some_and(|error| error.code() == Some(ErrorCode::ReceiptExpired)) {
-                    tracing::warn!(%topic, %receipt, "a record in progress may have been redelivered to another worker");
+                    tracing::warn!(%topic, %receipt, "a record that this worker is still processing may have been redelivered to another worker");
                     return;
                 }
                 // Any other failure may pass before the record's time is up.

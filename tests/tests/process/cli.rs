@@ -469,7 +469,7 @@ async fn a_cluster_goes_on_with_the_one_volume_that_is_left() {
         if shown.contains("--lost 2 --lost 3") { Ok(shown) } else { bail!("{output:?}") }
     };
     let plan = eventually("the command says what is left", Duration::from_secs(20), plan).await;
-    assert!(plan.contains("Every partition has a replica"), "{plan}");
+    assert!(plan.contains("still has an in-sync replica"), "{plan}");
     assert_success(&run(&cluster, &["cluster", "found-anew", "--lost", "2", "--lost", "3"]).await);
     topic.equal_log(&cluster.ids()).await;
     topic.wait_isr(2, &cluster.ids()).await;

@@ -81,7 +81,9 @@ impl<R: BufRead> Elements<R> {
             }
             element.push(byte);
         }
-        Err(Refusal::new(format!("longer than {LINE_BYTES_MAX} bytes, which is too large for a record")))
+        Err(Refusal::new(format!(
+            "the array element is longer than {LINE_BYTES_MAX} bytes, which is too large for a record"
+        )))
     }
 
     fn byte(&mut self) -> Result<Option<u8>, Refusal> {

@@ -82,7 +82,7 @@ impl<R: Read> Source<R> {
         if line.len() > LINE_BYTES_MAX {
             self.cut = !self.is_ended(&line);
             return Err(Refusal::new(format!(
-                "longer than {LINE_BYTES_MAX} bytes, which is too large for a record"
+                "the input for one record is longer than {LINE_BYTES_MAX} bytes, which is the limit"
             )));
         }
         let ended = !self.reading.whole && self.is_ended(&line);

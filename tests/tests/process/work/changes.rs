@@ -87,7 +87,7 @@ async fn a_group_reports_the_dead_letters_that_it_skips_and_can_receive_all() {
             pubsub(&cluster, &["group", "set", &alerts.name, "--topic", &name, "--dead-letters", "all"])
                 .await;
         let shown = String::from_utf8_lossy(&set.stdout);
-        assert!(shown.contains("dead letters  all, 1 of other groups skipped"), "{set:?}");
+        assert!(shown.contains("dead letters  all, 1 record(s) skipped because other"), "{set:?}");
         alerts.reset().await;
         assert_eq!(alerts.fail().await["headers"]["dead-letter-group"], mailers.name);
         assert!(alerts.dead().await.is_empty(), "a dead letter is not dead-lettered again");
