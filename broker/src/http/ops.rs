@@ -229,7 +229,7 @@ fn write_risks(out: &mut String, risks: &Risks) {
     for (name, help, count) in [
         (
             "pubsub_brokers_without_vote",
-            "Brokers that have lost their vote in controller elections",
+            "Brokers that cannot vote in controller elections because their volume changed",
             risks.without_vote.len(),
         ),
         (

@@ -96,7 +96,11 @@ pub(crate) async fn publish(
     if let Some(partition) = wanted.partition {
         // Who forwarded it knows the partition already.
         let soon = || {
-            unavailable(format!("this broker does not know partition {partition} yet")).partition(partition)
+            unavailable(format!(
+                "partition {partition} is new, and this broker has not received its metadata \
+                yet; try again"
+            ))
+            .partition(partition)
         };
         topic.partition(partition).map_err(|error| if forwarded { soon() } else { error })?;
     }
@@ -122,8 +126,8 @@ pub(crate) async fn publish(
             at.batch(sent).await
         }
         Body::Batch { plain, .. } if plain.is_gap() && !app.reaches(COMPACTION_LEVEL) => Err(unavailable(
-            "the batch describes a range of offsets without records, and some brokers cannot store such \
-             batches yet: retry when the cluster's upgrade or restart has finished",
+            "the batch has no records and only skips offsets, and some brokers cannot store such batches \
+             yet: retry when the cluster's upgrade or restart has finished",
         )),
         Body::Batch { plain, .. } => at.batch(plain).await,
     }

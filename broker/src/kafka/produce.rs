@@ -147,7 +147,8 @@ impl Conversation {
         let most = most.map_or(RECORD_BYTES_MAX, |most| usize::try_from(most).unwrap_or(usize::MAX));
         let producer = Producer::of_kafka(records);
         if is_early(self.producing.too_large.get(&place).copied(), producer) {
-            let why = "the producer's first batch was rejected as too large: resend its records before any later batch";
+            let why = "this batch was rejected because the producer's first batch was too large: resend the \
+                records of the first batch in smaller batches, then send this batch again";
             return Err(refused(Code::OutOfOrderSequenceNumber, why));
         }
         let batch = self.kafka.storable(topic.name.as_str(), records, most).await;

@@ -224,7 +224,8 @@ impl Service {
     /// # Errors
     /// `OUTCOME_UNKNOWN` if it does not arrive in time.
     pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
-        let detail = "the cluster has committed the change, but this broker has not received it yet";
+        let detail = "your change was saved, but this broker has not received the updated cluster metadata \
+            yet";
         self.caught_up(at).await.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
     }
 }
@@ -306,7 +307,8 @@ fn unknown(failed: ServiceError) -> ServiceError {
         return failed;
     }
     let detail = format!(
-        "the change may have been applied: {}; check the current state, or repeat the request",
+        "your change may have been applied despite this error: {}; check the current state, or repeat the \
+         request",
         failed.0.detail
     );
     ServiceError::new(ErrorCode::OutcomeUnknown, detail)
@@ -341,7 +343,7 @@ pub(crate) fn check_bounds(
         .map(|(name, given, most)| FieldError {
             kind: if given == Some(0) { "greater_than_equal" } else { "less_than_equal" }.to_owned(),
             loc: vec!["body".to_owned(), name.to_owned()],
-            msg: format!("use a whole number from 1 to {most}"),
+            msg: format!("this field must be a whole number from 1 to {most}"),
         })
         .collect();
     if faults.is_empty() { Ok(()) } else { Err(ServiceError::fields(faults)) }

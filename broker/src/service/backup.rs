@@ -36,7 +36,7 @@ async fn allow_export(service: &Service) -> ServiceResult<()> {
     match image.brokers.iter().find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < BACKUP_LEVEL) {
         Some((id, _)) => Err(ServiceError::new(
             ErrorCode::Unsupported,
-            format!("broker {id} must be upgraded to 0.3.0 first"),
+            format!("broker {id} is too old to export data for a backup: upgrade it to 0.3.0 or later"),
         )),
         None => Ok(()),
     }
@@ -48,8 +48,8 @@ async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceRes
     service.image().await?;
     service.await_level(BACKUP_LEVEL, Instant::now() + COMMIT_WAIT).await;
     if !service.broker.reaches(BACKUP_LEVEL) {
-        let detail = "imports are not available yet: upgrade all brokers to 0.3.0 or later, then wait ten \
-            minutes";
+        let detail = "this cluster cannot import backup data yet: upgrade all brokers to 0.3.0 or later, \
+            then wait ten minutes";
         return Err(ServiceError::new(ErrorCode::Unsupported, detail));
     }
     service.user_topic(cx, name).await
@@ -97,7 +97,13 @@ fn retriable(error: ServiceError) -> ServiceError {
 fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
     let view = service.broker.view(partition).map(|view| view.borrow().clone());
     let view = view.filter(|view| view.role != Role::Offline);
-    view.ok_or_else(|| unavailable("this broker's replica is not ready").partition(partition.partition))
+    view.ok_or_else(|| {
+        unavailable(
+            "this broker's replica of the partition is not ready for a backup or \
+        restore; try again",
+        )
+        .partition(partition.partition)
+    })
 }
 
 /// As [`local_view`], once everything that was acknowledged is readable. A partition with too few replicas never gets there,

@@ -34,7 +34,10 @@ pub(crate) fn instance(text: String, place: &str) -> ServiceResult<String> {
     if (1..=INSTANCE_BYTES_MAX).contains(&text.len()) && text.bytes().all(plain) {
         return Ok(text);
     }
-    let msg = format!("use a random string of 1 to {INSTANCE_BYTES_MAX} letters, digits, '.', '_' or '-'");
+    let msg = format!(
+        "set instance to a random string of 1 to {INSTANCE_BYTES_MAX} letters, digits, '.', \
+        '_' or '-'"
+    );
     Err(ServiceError::field("value_error", &[place, "instance"], msg))
 }
 

@@ -111,8 +111,8 @@ pub(crate) fn authorize(
                 Ok(()) => return Ok(()),
                 Err(undecided) if undecided.code() == ErrorCode::Unavailable => return Err(undecided),
                 Err(_) => format!(
-                    "this dead-letter topic was configured by {subject}, who now lacks either permission \
-                     to publish to it or permission to read the source queue"
+                    "the account that chose this dead-letter topic ({subject}) is no longer allowed to \
+                     publish to it, or is no longer allowed to read the queue"
                 ),
             }
         }
@@ -122,8 +122,8 @@ pub(crate) fn authorize(
         None => return Ok(()),
     };
     let detail = format!(
-        "dead letters cannot be written to {to}: {reason}; set the group's dead_letter_topic, using a token \
-         that is allowed to publish to the topic you choose"
+        "dead letters cannot be written to topic {to}: {reason}; set the group's dead_letter_topic, using a \
+         token that is allowed to publish to the topic you choose"
     );
     Err(ServiceError::new(ErrorCode::Forbidden, detail))
 }

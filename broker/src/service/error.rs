@@ -143,8 +143,10 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
             ServiceError::new(ErrorCode::NotLeader, detail).leader(*leader, None).retry_after_ms(200)
         }
         AppendError::NotEnoughReplicas { .. } => {
-            let detail =
-                format!("{text}; nothing was written; wait for replicas to return, or lower min_isr");
+            let detail = format!(
+                "{text}; nothing was written; wait until more replicas are in sync, or lower the \
+                    topic's min_isr"
+            );
             ServiceError::new(ErrorCode::NotEnoughReplicas, detail).retry_after_ms(1_000)
         }
         AppendError::UnexpectedEnd { log_end } => {
@@ -154,7 +156,10 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
             refused
         }
         AppendError::OutOfOrder { expected } => {
-            let detail = format!("{text}; nothing was written; send the missing records first");
+            let detail = format!(
+                "{text}; nothing was written; first send the records with the sequence \
+                numbers that this producer skipped"
+            );
             let mut refused = ServiceError::new(ErrorCode::OutOfOrder, detail);
             refused.0.next_sequence = Some(*expected);
             refused
@@ -179,8 +184,10 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
             ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(1_000)
         }
         AppendError::TooManyDelayed => {
-            let detail =
-                format!("{text}; nothing was written; retry after some delayed records have been published");
+            let detail = format!(
+                "{text}; nothing was written; retry when some of the waiting delayed records have \
+                    become due"
+            );
             ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(10_000)
         }
     }
@@ -191,10 +198,11 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
 pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
     let text = refusal.to_string();
     match refusal {
-        Refusal::NotController { controller } => {
-            unavailable("the controller is changing and nothing was changed; try again")
-                .leader(*controller, None)
-        }
+        Refusal::NotController { controller } => unavailable(
+            "the cluster is electing a new controller, so your request was not applied; try \
+                again",
+        )
+        .leader(*controller, None),
         Refusal::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
         Refusal::TopicExists { name, .. } => {
             let mut error = ServiceError::new(ErrorCode::TopicExists, "");
@@ -207,8 +215,9 @@ pub(crate) fn refusal(refusal: &Refusal) -> ServiceError {
             let mut error = ServiceError::new(
                 ErrorCode::TopicOwned,
                 format!(
-                    "{text}; the owner field of this error shows what manages {name}, such as a Kubernetes \
-                     resource: make the change there, or pass take_ownership=true to replace the owner"
+                    "{text}; topic {name} is managed by its owner, such as a Kubernetes resource (see the \
+                     owner field of this error). Change the topic through that owner, or pass \
+                     take_ownership=true to replace the owner"
                 ),
             );
             error.0.owner = Some(owner.clone());
@@ -251,8 +260,8 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
         }
         GroupError::Overtaken => {
             let detail = format!(
-                "{text}, and that later offset was kept; if you meant to move the committed offset \
-                    back, repeat your commit"
+                "{text}, so your commit did not replace the committed offset; if you meant to move the \
+                 committed offset back, repeat your commit"
             );
             ServiceError::new(ErrorCode::OutcomeUnknown, detail)
         }
@@ -270,7 +279,13 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
 /// A fault of this broker. The cause goes to the log, not to the client.
 pub(crate) fn internal(what: &'static str, cause: &(dyn std::error::Error + 'static)) -> ServiceError {
     tracing::error!(what, cause, "request failed");
-    ServiceError::new(ErrorCode::Internal, format!("the broker could not {what}; its log has the cause"))
+    ServiceError::new(
+        ErrorCode::Internal,
+        format!(
+            "internal error: the broker could not {what}; the \
+        broker's log output has the cause"
+        ),
+    )
 }
 
 /// What readers are told when the log could not be read. A damaged batch is named: it is a matter for a person.

@@ -249,7 +249,8 @@ pub(crate) fn beyond(topic: &TopicName, partition: u32, offset: Offset, log_end:
     let meant =
         time_meant(i128::from(offset)).map(|(_, ms)| format!("; to start at a time, use timestamp:{ms}"));
     let detail = format!(
-        "offset {offset} is beyond the end of {topic}/{partition}, which ends at {log_end}{}",
+        "offset {offset} is beyond the end of partition {topic}/{partition}, which ends at offset \
+         {log_end}{}",
         meant.as_deref().unwrap_or_default()
     );
     let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(partition);

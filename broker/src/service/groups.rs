@@ -147,8 +147,10 @@ fn finished(request: &CommitRequest) -> ServiceResult<i64> {
     let before = request.next_offset.map(|next| i64::try_from(next).unwrap_or(i64::MAX) - 1);
     match (request.offset, before) {
         (Some(one), Some(other)) if one != other => {
-            let msg =
-                format!("offset is {one}, but next_offset is not offset + 1: set only one of the two fields");
+            let msg = format!(
+                "the fields offset ({one}) and next_offset disagree, because next_offset must equal \
+                    offset + 1: set only one of the two fields"
+            );
             Err(ServiceError::field("value_error", &["body", "next_offset"], msg))
         }
         (Some(offset), _) | (None, Some(offset)) => Ok(offset),
@@ -176,7 +178,7 @@ async fn check_end(
         return Ok(());
     }
     let detail = format!(
-        "cannot commit offset {offset}: the last offset of {}/{} is {}",
+        "cannot commit offset {offset}: partition {}/{} has no offset higher than {}",
         topic.name,
         tp.partition,
         i128::from(end) - 1

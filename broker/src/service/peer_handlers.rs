@@ -23,7 +23,11 @@ impl Service {
     pub(crate) async fn answer_peer(&self, request: Request, body: Bytes) -> Vec<u8> {
         let response = self.serve_peer(request, body).await.and_then(|response| match response.len() {
             ..=FORWARD_ANSWER_BYTES_MAX => Ok(response),
-            _ => Err(ServiceError::new(ErrorCode::Internal, "the response is too large to forward")),
+            _ => Err(ServiceError::new(
+                ErrorCode::Internal,
+                "your request was forwarded to another broker, \
+                whose response is too large to send between brokers",
+            )),
         });
         response.unwrap_or_else(|error| write_head(&Err::<(), _>(error.0)).into())
     }

@@ -193,7 +193,8 @@ fn gone(image: &Image, name: &TopicName) -> ServiceError {
         return topic_not_found(name.as_str());
     }
     unavailable(format!(
-        "topic {name} was deleted and recreated during the request; the new topic has none of these records: retry"
+        "topic {name} was deleted and recreated during the request; the new topic has none of the records \
+         that you sent: publish them again"
     ))
 }
 
@@ -203,7 +204,15 @@ pub(crate) fn together(failed: Vec<ServiceError>, any: bool) -> Option<ServiceEr
     let perhaps = |error: &ServiceError| error.0.ambiguous == Some(true);
     let others = any || failed.iter().skip(1).any(perhaps);
     let first = failed.into_iter().next()?;
-    Some(if others { partly(first, "records of other partitions may have been published") } else { first })
+    Some(if others {
+        partly(
+            first,
+            "publishing failed for one partition, but your records for other \
+        partitions may have been published",
+        )
+    } else {
+        first
+    })
 }
 
 /// Makes a failure one of a request of which something else was, or may have been, published: of it "nothing was written" is

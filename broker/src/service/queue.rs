@@ -94,9 +94,9 @@ pub(crate) async fn ack(service: &Service, cx: &Context, request: AckRequest) ->
     if !worked.refused.is_empty() {
         let count = worked.refused.len();
         let detail = format!(
-            "{count} of {said} receipts have expired (the record was redelivered or dead-lettered, the group \
-             was reset, or the topic was recreated): the refused field lists the expired receipts; all other \
-             receipts were applied"
+            "{count} of {said} receipts have expired and are listed in the field named refused. All other \
+             receipts were applied. A receipt expires when its record is redelivered or dead-lettered, the \
+             group is reset, or the topic is recreated"
         );
         let mut error = ServiceError::new(ErrorCode::ReceiptExpired, detail);
         error.0.refused = worked.refused.iter().map(Receipt::to_string).collect();

@@ -18,7 +18,10 @@ impl Service {
     pub(crate) fn remains(&self, cx: &Context, broker_id: BrokerId) -> ServiceResult<Remains> {
         self.authorize_recovery(cx, broker_id)?;
         let Some(image) = self.broker.last_image() else {
-            let detail = format!("broker {broker_id} has no cluster metadata: its volume is new");
+            let detail = format!(
+                "broker {broker_id} has no cluster metadata to recover from, because its \
+                volume is new"
+            );
             return Err(refusal(&Refusal::Conflict { detail }));
         };
         let partitions = image.partitions().map(|(at, topic, entry)| RemainsOfPartition {
@@ -64,7 +67,11 @@ impl Service {
         if broker == self.id {
             return Ok(());
         }
-        let detail = format!("this is broker {}: send the request to broker {broker}", self.id);
+        let detail = format!(
+            "this is broker {}, but the recovery request is for broker {broker}: send the \
+            request to that broker's own address",
+            self.id
+        );
         Err(refusal(&Refusal::Conflict { detail }))
     }
 }

@@ -215,7 +215,8 @@ impl Follower {
         for (partition, found, keep) in found.await {
             match found {
                 Ok(from) => self.stream.begin(partition, from, keep),
-                Err(error) => tracing::debug!(%error, "the stream's start offset is not known yet"),
+                Err(error) => tracing::debug!(%error, "could not look up the offset at which a client's \
+                    record stream starts"),
             }
         }
     }

@@ -69,7 +69,11 @@ impl Topic {
     /// 404 if there is no such partition; 422 if there are several and none is named.
     pub(crate) fn partition_or_only(&self, named: Option<u32>, place: &str) -> ServiceResult<TopicPartition> {
         if named.is_none() && self.partitions() != 1 {
-            let msg = format!("the topic has {} partitions: specify one", self.partitions());
+            let msg = format!(
+                "the topic has {} partitions: specify one with the partition \
+                parameter",
+                self.partitions()
+            );
             return Err(ServiceError::field("missing", &[place, "partition"], msg));
         }
         self.partition(named.unwrap_or_default())
@@ -227,7 +231,12 @@ impl Service {
     pub(crate) async fn delay_topic(&self, until: Instant) -> ServiceResult<(Topic, At)> {
         let image = self.image_where(until, |image| image.topic_by_name(later_topic()).is_some()).await;
         let found = image.and_then(|image| Some((Topic::named(&image, later_topic())?, image.at)));
-        found.ok_or_else(|| unavailable("the internal topic for delayed records has not been created yet"))
+        found.ok_or_else(|| {
+            unavailable(
+                "the cluster has not yet created its internal topic for delayed \
+            records; try again",
+            )
+        })
     }
 
     /// Returns the base URL of a broker's client listener.

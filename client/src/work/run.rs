@@ -206,7 +206,8 @@ impl<'a> Run<'a> {
     fn tell_refused(&self, refused: &[String]) {
         for receipt in refused {
             let topic = &self.worker.config.topic;
-            tracing::warn!(%topic, %receipt, "a record was redelivered or dead-lettered before it was acknowledged");
+            tracing::warn!(%topic, %receipt, "this worker's acknowledgement came too late and was ignored: \
+                the record was already redelivered or dead-lettered");
         }
     }
 }

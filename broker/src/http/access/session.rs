@@ -61,7 +61,8 @@ pub(crate) async fn begin(route: MatchedPath, call: Call) -> ServiceResult<Respo
         if nobody_asks {
             return Ok(answer.into_response());
         }
-        let why = "this cluster can't sign a session ticket: it has no PUBSUB_CLUSTER_SECRET";
+        let why = "cannot start a login session: the brokers need PUBSUB_CLUSTER_SECRET to sign a session, \
+            and that variable is not set";
         return Err(Denied::Forbidden(why.to_owned()).into());
     };
     let life = LIFE.as_secs();

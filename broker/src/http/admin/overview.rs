@@ -187,7 +187,8 @@ pub(crate) async fn load(
     }
     if call.cx.is_forwarded() && id != app.id {
         return Err(unavailable(format!(
-            "the request was forwarded to broker {id}, but reached a different broker"
+            "the request was forwarded to broker {id}, but a different broker now answers at that address; \
+             try again"
         )));
     }
     monitor.load_of(id).await.map(Json)

@@ -54,7 +54,13 @@ impl Operation {
             if !self.parameters.iter().any(|known| known == name) {
                 faults.push((name.to_owned(), UNKNOWN_FIELD, self.unknown(name)));
             } else if value.is_empty() {
-                faults.push((name.to_owned(), "missing", "set a value, or omit it".to_owned()));
+                faults.push((
+                    name.to_owned(),
+                    "missing",
+                    "this parameter is empty: set a value, or omit the \
+                    parameter"
+                        .to_owned(),
+                ));
             }
         }
         for (name, kind, msg) in faults {

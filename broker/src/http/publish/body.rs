@@ -82,8 +82,8 @@ pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
     let id = id.ok_or_else(|| {
         fault(
             0,
-            "use a UUID that is not all zeros, and send Producer-Epoch and \
-            Producer-Seq with it",
+            "set Producer-Id to a UUID that is not all zeros, and also send the headers Producer-Epoch and \
+             Producer-Seq",
         )
     })?;
     let epoch = epoch.flatten().and_then(|text| text.parse().ok());
@@ -208,8 +208,13 @@ fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> Servi
     let text = |name: &str, value: &'a HeaderValue| {
         std::str::from_utf8(value.as_bytes()).map_err(|_| fault(name, "not UTF-8"))
     };
-    let differs =
-        |name: &str| fault(name, "this header and the body have different values: set only one of them");
+    let differs = |name: &str| {
+        fault(
+            name,
+            "this HTTP header conflicts with the record's key or headers in the body: \
+            set the value in only one place",
+        )
+    };
     if let Some(key) = headers.get(KEY_HEADER) {
         let key = text(KEY_HEADER, key)?.as_bytes();
         if record.key.replace(Cow::Borrowed(key)).is_some_and(|own| *own != *key) {
@@ -245,7 +250,7 @@ fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
         return Err(ServiceError::field(
             "value_error",
             &["body"],
-            "this batch is sparse (compaction removed some of its records) and cannot be published: send its \
+            "this batch cannot be published because compaction removed some of its records: send its \
              remaining records in a new batch",
         ));
     }

@@ -230,7 +230,8 @@ impl<'a> Fields<'a> {
         if let Some(name) = &self.unknown {
             let meant = nearest(name, FIELDS.into_iter()).map(|meant| format!("; did you mean {meant}?"));
             let msg = format!(
-                "not a field of a record{} To publish the whole object as the value, send {{\"value\": {{…}}}}",
+                "this name is not a field of a record{} To publish your whole JSON object as the record's \
+                 value, send {{\"value\": {{…}}}}",
                 meant.as_deref().unwrap_or(".")
             );
             return Err(fault(UNKNOWN_FIELD, name, &msg));
@@ -302,7 +303,8 @@ impl<'a> Fields<'a> {
 }
 
 const BASE64: &str = "not standard base64 with padding";
-const KAFKA: &str = "use an object with timestamp_ms and, optionally, text, json_null and header_order";
+const KAFKA: &str = "the kafka field must be an object with the field timestamp_ms; its optional fields are \
+    text, json_null and header_order";
 const ENCODINGS: &str = "use \"base64\", or omit it";
 
 fn read_key(raw: Option<&RawValue>) -> Result<Option<Cow<'_, [u8]>>, &'static str> {

@@ -54,7 +54,7 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
             ServiceError::field(
                 "int_parsing",
                 &["header", EXPECTED_OFFSET_HEADER],
-                "use the expected log end offset, 0 or more",
+                "set this header to the offset that you expect your first record to get, 0 or more",
             )
         };
         number.ok_or_else(fault)

@@ -178,7 +178,8 @@ async fn piece(follower: &mut Follower) -> ServiceResult<Option<Pieces>> {
 fn resumed(headers: &HeaderMap) -> ServiceResult<Option<EventId>> {
     let Some(last) = headers.get("last-event-id").filter(|last| !last.is_empty()) else { return Ok(None) };
     last.to_str().ok().and_then(EventId::parse).map(Some).ok_or_else(|| {
-        let msg = "use an event id of this stream (comma-separated partition:offset pairs), or omit it";
+        let msg = "set Last-Event-ID to the id of the last event that you received (comma-separated \
+            partition:offset pairs), or omit the header";
         ServiceError::field("value_error", &["header", "Last-Event-ID"], msg)
     })
 }

@@ -30,7 +30,10 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMostVisitor
         let mut items = Vec::new();
         while let Some(item) = list.next_element()? {
             if items.len() == MOST {
-                return Err(A::Error::custom(format_args!("at most {MOST} are allowed per request")));
+                return Err(A::Error::custom(format_args!(
+                    "this array is too long: at most {MOST} entries are \
+                    allowed per request"
+                )));
             }
             items.push(item);
         }

@@ -9,7 +9,7 @@ pub(crate) fn not_known<'a>(what: &str, name: &str, known: impl Iterator<Item = 
         return format!("no such {what}; did you mean {meant}?");
     }
     match known.collect::<Vec<_>>()[..] {
-        [] => format!("no such {what}: this request accepts none"),
+        [] => format!("remove this {what}: this request accepts none"),
         ref all => format!("no such {what}; use {}", all.join(", ")),
     }
 }

@@ -84,7 +84,14 @@ impl<'a> Query<'a> {
                     }
                     (true, false) => "less_than_equal",
                 };
-                self.fault(kind, name, format!("use a whole number from {least} to {most}"));
+                self.fault(
+                    kind,
+                    name,
+                    format!(
+                        "this parameter must be a whole number from {least} to \
+                    {most}"
+                    ),
+                );
                 None
             }
         }

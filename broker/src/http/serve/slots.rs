@@ -55,7 +55,8 @@ impl Slots {
         if open.read_at.len() >= self.most {
             let Self { most, what, .. } = self;
             let detail = format!(
-                "this broker already serves {most} streams of {what}; retry later or use another broker"
+                "this broker has reached its limit of {most} open streams of {what}; retry later or use \
+                 another broker"
             );
             return Err(ServiceError::new(ErrorCode::Overloaded, detail).retry_after_ms(COME_BACK_MS));
         }

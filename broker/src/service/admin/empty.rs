@@ -36,8 +36,8 @@ pub(super) async fn empty(
     let whole = (0..).zip(&entry.partitions).map(|(index, partition)| {
         let silent = || {
             unavailable(format!(
-                "the leader of partition {index} of {name} cannot confirm right now that the partition is \
-                 empty; nothing was deleted"
+                "the leader of partition {index} of topic {name} cannot confirm right now that the partition \
+                 is empty; nothing was deleted"
             ))
         };
         let leader = partition.leader.ok_or_else(silent)?;
@@ -73,13 +73,14 @@ async fn require_no_delayed(
         Some(0_usize) => Ok(()),
         Some(count) => {
             let detail = format!(
-                "{count} delayed publish(es) are pending for {name} and nothing was deleted; to delete the \
-                 topic and its delayed records, omit if_empty"
+                "{count} delayed publish(es) are pending for topic {name}, so the topic was not deleted; to \
+                 delete the topic and its delayed records, omit if_empty"
             );
             Err(ServiceError::new(ErrorCode::TopicNotEmpty, detail))
         }
         None => Err(unavailable(format!(
-            "the delayed records of {name} cannot be counted right now; nothing was deleted"
+            "the broker cannot check right now whether topic {name} has delayed records, so nothing was \
+             deleted; try again"
         ))),
     }
 }
@@ -101,7 +102,7 @@ async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) 
 
 fn not_empty(name: &TopicName, partition: u32, offsets: u64) -> ServiceError {
     let detail = format!(
-        "partition {partition} of {name} is not empty (it spans {offsets} offset(s)) and nothing was \
+        "partition {partition} of topic {name} is not empty (it spans {offsets} offset(s)), so nothing was \
          deleted; to delete the topic and its records, omit if_empty"
     );
     ServiceError::new(ErrorCode::TopicNotEmpty, detail).partition(partition)

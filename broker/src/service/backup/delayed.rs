@@ -40,7 +40,10 @@ async fn page(service: &Service, partition: TopicPartition, from: Offset) -> Ser
     }
     let view = local_view(service, partition)?;
     if batches.is_empty() && from.max(view.log_start) < view.high_watermark {
-        return Err(unavailable("the log of delayed records changed during the export; try again"));
+        return Err(unavailable(
+            "the delayed records changed while the broker was reading them for a backup; \
+            no data was lost: repeat the request",
+        ));
     }
     let image = service.image().await?;
     let name_of = |id| image.topics.get(&id).map(|topic| topic.name.to_string());

@@ -51,7 +51,8 @@ async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult
     }
     if local_view(service, partition)?.log_start != view.log_start {
         return Err(unavailable(
-            "the internal log of group offsets was trimmed during the export; try again",
+            "the broker could not read the consumer offsets for a backup because a routine cleanup ran at \
+             the same time; no data was lost: repeat the request",
         ));
     }
     let image = service.image().await?;
@@ -77,8 +78,8 @@ pub(crate) async fn import(
     let end = service.end_of(&topic, partition).await?;
     if progress.clone().before(end) != progress {
         let detail = format!(
-            "the consumer offsets to import are past the end of partition {} of {name} (offset {end}): \
-             import the partition's records first",
+            "the consumer offsets to import are past the end of partition {} of topic {name}, which ends at \
+             offset {end}: import the partition's records first",
             progress.partition
         );
         return Err(ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(progress.partition));

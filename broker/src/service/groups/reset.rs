@@ -132,7 +132,8 @@ async fn next_offset(
         if offset > end {
             let name = &topic.name;
             let detail = format!(
-                "offset {offset} is past the end of partition {} of {name} (offset {end}); nothing was changed",
+                "offset {offset} is past the end of partition {} of topic {name}, which ends at offset \
+                 {end}; nothing was changed",
                 tp.partition
             );
             let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(tp.partition);

@@ -42,7 +42,8 @@ pub(crate) async fn configure(
     if request.dead_letters.is_some_and(|mode| !mode.is_own())
         && !service.await_level(ALL_DEAD_LETTERS_LEVEL, patience()).await
     {
-        let detail = "dead_letters=all is not available yet: upgrade all brokers, then wait ten minutes";
+        let detail = "this cluster does not support the setting dead_letters=all yet: upgrade all brokers, \
+            then wait ten minutes";
         return Err(ServiceError::new(ErrorCode::Unsupported, detail));
     }
     change.begin = match request.from {

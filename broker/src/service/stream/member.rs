@@ -92,7 +92,10 @@ impl Follower {
             match outcome {
                 Ok(_) => kept.push((partition, offset)),
                 Err(error) if error.code() == ErrorCode::MemberFenced => return Err(error),
-                Err(error) => tracing::debug!(%error, "a stream's commit was not stored"),
+                Err(error) => {
+                    tracing::debug!(%error, "could not commit the consumer offset of a client that \
+                    is streaming records")
+                }
             }
         }
         Ok(kept)
