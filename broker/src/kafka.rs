@@ -37,6 +37,7 @@ use pubsub_core::record::{LARGE_KAFKA_LEVEL, Producer};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -150,6 +151,8 @@ struct Conversation {
     /// send again first.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
+    /// Whether the client has been a group's member on this connection.
+    is_member: Arc<AtomicBool>,
 }
 
 impl Conversation {
@@ -167,6 +170,7 @@ impl Conversation {
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
+            is_member: Arc::default(),
         }
     }
 

@@ -16,6 +16,8 @@ use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
 use pubsub_core::kafka::groups::{self, FindCoordinator, JoinGroup, Places, Positions};
 use pubsub_core::kafka::{Api, Code};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Groups of one `OffsetFetch` request that are looked up at a time.
 const LOOKUPS_MAX: usize = 32;
@@ -68,16 +70,29 @@ impl Conversation {
             Api::JoinGroup => self.join(&JoinGroup::read(request, v)?, to, v)?,
             Api::Heartbeat => {
                 let member = member(&groups::Member::read(request)?);
+                let is_member = Arc::clone(&self.is_member);
                 async move {
-                    groups::heartbeat(&mut to, v, outcome(kafka.service.heartbeat(&cx, &member).await));
+                    let code = match outcome(kafka.service.heartbeat(&cx, &member).await) {
+                        // librdkafka ignores that error here, and reads on until its session ends. After this one it gives its
+                        // partitions up, and is refused when it joins again.
+                        Code::GroupAuthorizationFailed if is_member.swap(false, Ordering::Relaxed) => {
+                            Code::UnknownMemberId
+                        }
+                        code => code,
+                    };
+                    is_member.fetch_or(code == Code::None, Ordering::Relaxed);
+                    groups::heartbeat(&mut to, v, code);
                     Some(to.finish())
                 }
                 .boxed()
             }
             Api::SyncGroup => {
                 let member = member(&groups::Member::read(request)?);
+                let is_member = Arc::clone(&self.is_member);
                 async move {
-                    match kafka.service.assignment(&cx, &member).await.map_err(member_code) {
+                    let assignment = kafka.service.assignment(&cx, &member).await;
+                    is_member.fetch_or(assignment.is_ok(), Ordering::Relaxed);
+                    match assignment.map_err(member_code) {
                         Ok(it) => groups::sync_group(&mut to, v, Code::None, &it.protocol, &assigned(&it)),
                         Err(code) => groups::sync_group(&mut to, v, code, "", &[]),
                     }

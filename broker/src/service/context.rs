@@ -5,6 +5,7 @@ use crate::net::connection::Connection;
 use crate::service::error::ServiceError;
 use pubsub_core::access::quoted;
 use pubsub_core::ids::TopicId;
+use pubsub_core::wire::error::ErrorCode;
 
 /// The protocol of requests that another broker forwarded.
 pub(crate) const PEER: &str = "peer";
@@ -40,6 +41,13 @@ impl Context {
 
     pub(crate) fn is_forwarded(&self) -> bool {
         self.routing != Routing::Anywhere
+    }
+
+    /// Writes the audit line of a change that the caller has no grant for. Changes that are sent on write their own.
+    pub(super) fn audit_forbidden(&self, action: &str, resource: &str, error: &ServiceError) {
+        if error.code() == ErrorCode::Forbidden {
+            self.audit(action, resource, Some(error));
+        }
     }
 
     /// Writes the audit line of a change or login, on the broker that the client reached. It has the error's code only,

@@ -256,6 +256,11 @@ pub(crate) async fn describe(service: &Service, cx: &Context, group: GroupId) ->
 
 /// Deletes an inactive group and its committed offsets.
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
+    let deleted = try_delete(service, cx, group).await;
+    deleted.inspect_err(|error| cx.audit_forbidden("group.delete", group.as_str(), error))
+}
+
+async fn try_delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
     cx.may_manage_group(group.as_str())?;
     // Deleting a group resets its offsets in every topic. One that is not found may still hold state that it does not describe.
     match service.describe_group(group).await {

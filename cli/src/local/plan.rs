@@ -36,7 +36,7 @@ pub(crate) struct ChildPlan {
     pub(crate) name: String,
     /// Arguments for the same executable.
     pub(crate) args: Vec<OsString>,
-    /// Added to the environment; the cluster secret is added when it is started.
+    /// Added to the environment, or removed from it if empty; the cluster secret is added when it is started.
     pub(crate) env: Vec<(&'static str, String)>,
     /// Where its output goes.
     pub(crate) log: PathBuf,
@@ -171,6 +171,13 @@ impl LocalPlan {
             // Another program may take the port before the broker does.
             env.push(("PUBSUB_KAFKA_IF_FREE", "true".to_owned()));
         }
+        if id > 1 {
+            // Outside clients use one address, and only one process can listen there.
+            env.extend(
+                ["PUBSUB_KAFKA_OUTSIDE_PORT", "PUBSUB_KAFKA_OUTSIDE_ADVERTISED"]
+                    .map(|name| (name, String::new())),
+            );
+        }
         ChildPlan {
             args: ["run-broker", "--stop-on-stdin-eof"].map(OsString::from).to_vec(),
             env,
@@ -220,6 +227,8 @@ mod tests {
         let broker = plan().broker(2);
         assert_eq!(broker.url, "http://127.0.0.1:8082");
         assert!(broker.env.contains(&("ELECTION_PORT", "5002".to_owned())));
+        let outside = ("PUBSUB_KAFKA_OUTSIDE_PORT", String::new());
+        assert!(broker.env.contains(&outside) && !plan().broker(1).env.contains(&outside));
         assert!(broker.env.contains(&("VOTERS", "1,2,3".to_owned())));
         assert!(broker.env.contains(&("PUBSUB_DATA_DIR", "/data/broker-2".to_owned())));
     }

@@ -113,9 +113,16 @@ fn start(plan: &ChildPlan, supervision: &Supervision) -> anyhow::Result<Child> {
     let open = || OpenOptions::new().create(true).append(true).open(&plan.log);
     let log = open().with_context(|| format!("open the log {}", plan.log.display()))?;
     let errors = log.try_clone().context("share the log")?;
-    Command::new(&supervision.executable)
+    let mut command = Command::new(&supervision.executable);
+    for (name, value) in &plan.env {
+        if value.is_empty() {
+            command.env_remove(name)
+        } else {
+            command.env(name, value)
+        };
+    }
+    command
         .args(&plan.args)
-        .envs(plan.env.iter().map(|(name, value)| (name, value)))
         .env("PUBSUB_CLUSTER_SECRET", &supervision.secret)
         // The pipe is never written to: its end tells the child that its supervisor is gone, even by `kill -9`.
         .stdin(Stdio::piped())

@@ -82,7 +82,7 @@ impl<'a> Session<'a> {
 
     /// Prints and commits until enough records were printed, the end was reached, or nobody reads them any more.
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
-        let mut unread = pin!(unread());
+        let (mut unread, mut failures) = (pin!(unread()), 0);
         while self.left > 0 {
             if self.partitions.as_deref() != Some(self.consumer.partitions()) {
                 self.take_up().await?;
@@ -97,7 +97,12 @@ impl<'a> Session<'a> {
             let batch = match polled {
                 Ok(batch) => batch,
                 Err(error) if passes(&error) => {
-                    tokio::time::sleep(PAUSE).await;
+                    // Each unavailable partition fails by itself, and the records of the others wait behind those failures.
+                    failures += 1;
+                    if failures >= self.consumer.partitions().len() {
+                        failures = 0;
+                        tokio::time::sleep(PAUSE).await;
+                    }
                     continue;
                 }
                 Err(error) => return Err(failure_of(error)),

@@ -69,7 +69,8 @@ def eventually(what: str, check: Callable[[], Optional[T]], deadline: float = 30
 class Cluster:
     """Discovery and some brokers, with ids from 1."""
 
-    def __init__(self, brokers: int = 3, advertised: Optional[str] = None) -> None:
+    def __init__(self, brokers: int = 3, advertised: Optional[str] = None, auth: str = "off") -> None:
+        self._auth = auth
         #: The address that brokers advertise in place of their own, as they do behind a tunnel.
         self._advertised = advertised
         self.directory = Path(tempfile.mkdtemp(prefix="pubsub-python-"))
@@ -143,6 +144,7 @@ class Cluster:
         http, peer = self._ports[number]
         environment = {
             "BROKER_ID": str(number),
+            "PUBSUB_AUTH": self._auth,
             "BROKER_HTTP_HOST": "127.0.0.1",
             "BROKER_HTTP_PORT": str(http),
             "BROKER_API_BASE": self._advertised or self.url(number),

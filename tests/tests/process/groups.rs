@@ -209,6 +209,25 @@ async fn a_consumer_that_is_interrupted_leaves_its_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unavailable_partitions_do_not_hold_up_the_others_of_a_consumer() {
+    /// Longer than the consumer retries a poll before it fails.
+    const OUTAGE: Duration = Duration::from_secs(16);
+    let _alone = alone().await;
+    let cluster = CLUSTER.exclusive().await;
+    let topic = Topic::create(&cluster, 1, "partial", "rf=1&partitions=120").await;
+    let group = Group { cluster: &cluster, name: unique("g") };
+    let mut one = Consumer::start(&cluster, &topic, &group.name, "one");
+    group.wait_shares(1, &[("one", 120)], TAKEN_OVER).await;
+    let via = topic.leader().await;
+    cluster.kill9(cluster.others(via)[0]);
+    let (killed, mut round) = (Instant::now(), 0);
+    while killed.elapsed() < OUTAGE {
+        round += 1;
+        wait_seen(&mut [&mut one], &publish(&topic, via, 1, 1, &format!("r{round}")).await).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_missed_or_set_back_when_the_coordinator_is_killed() {
     let _alone = alone().await;
     let cluster = CLUSTER.exclusive().await;

@@ -99,3 +99,25 @@ async fn the_lag_of_a_queue_is_its_unfinished_jobs_even_if_no_worker_ever_ran() 
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_in_which_a_stopped_group_never_committed_count_as_lag() {
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let (group, topic) = (unique("group"), Topic::create(&cluster, 1, "partial", "rf=1&partitions=3").await);
+    for partition in 0..3 {
+        let records = Content::json(json!({"records": [{"value": 1}, {"value": 2}]}).to_string());
+        topic.post(1, &format!("?partition={partition}"), records).await.unwrap().expect(200);
+    }
+    let commit =
+        json!({"topic": topic.name, "group_id": group, "consumer_id": "gone", "partition": 0, "offset": 1});
+    Http::new().post_json(&format!("{}/commit", cluster.url(1)), &commit).await.unwrap().expect(200);
+    let seen = Http::new().get(&format!("{}/groups/{group}", cluster.url(1))).await.unwrap().expect(200);
+    let lags: Vec<_> = seen["partitions"].as_array().unwrap().iter().map(|at| &at["lag"]).collect();
+    assert_eq!(lags, [0, 2, 2]);
+    eventually("one broker exports the lag", Duration::from_secs(40), async || {
+        let found = exported(&cluster, &group).await?;
+        ensure!(found == ["4"], "{found:?}");
+        Ok(())
+    })
+    .await;
+}

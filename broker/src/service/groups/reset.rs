@@ -20,6 +20,16 @@ pub(crate) async fn reset(
     group: GroupId,
     request: ResetGroupRequest,
 ) -> ServiceResult<GroupReset> {
+    let reset = try_reset(service, cx, group.clone(), request).await;
+    reset.inspect_err(|error| cx.audit_forbidden("group.reset", group.as_str(), error))
+}
+
+async fn try_reset(
+    service: &Service,
+    cx: &Context,
+    group: GroupId,
+    request: ResetGroupRequest,
+) -> ServiceResult<GroupReset> {
     cx.may_manage_group(group.as_str())?;
     let start = start_of(&request.to)?;
     if let Some(topic) = &request.topic {

@@ -25,6 +25,16 @@ pub(crate) async fn configure(
     group: GroupId,
     request: WorkSettings,
 ) -> ServiceResult<WorkStatus> {
+    let configured = try_configure(service, cx, group.clone(), request).await;
+    configured.inspect_err(|error| cx.audit_forbidden("group.configure", group.as_str(), error))
+}
+
+async fn try_configure(
+    service: &Service,
+    cx: &Context,
+    group: GroupId,
+    request: WorkSettings,
+) -> ServiceResult<WorkStatus> {
     cx.may_manage_group(group.as_str())?;
     cx.may_describe_topic(&request.topic)?;
     let mut change = change(&request)?;

@@ -64,23 +64,31 @@ impl Groups {
     }
 }
 
-/// Merges the partitions that are assigned to a member, that have a committed offset, and that belong to a work queue.
+/// Merges the partitions that are assigned to a member, and those of the topics with a committed offset or a work queue.
 fn standings(
     assigned: impl Iterator<Item = (TopicId, u32)>,
     committed: &[(TopicId, u32, i64)],
     queues: &[WorkingOn],
     image: Option<&Image>,
 ) -> BTreeMap<TopicPartition, Standing> {
-    let mut all: BTreeMap<_, _> =
-        assigned.map(|(topic, partition)| (TopicPartition { topic, partition }, Standing::UNREAD)).collect();
+    let partitions_of = |topic: TopicId| {
+        (0..).take(image.and_then(|image| image.topics.get(&topic)).map_or(0, |entry| entry.partitions.len()))
+    };
+    // A consumer may stop before it has committed in every partition.
+    let topics: BTreeSet<TopicId> = committed.iter().map(|(topic, ..)| *topic).collect();
+    let unread =
+        topics.into_iter().flat_map(|topic| partitions_of(topic).map(move |partition| (topic, partition)));
+    let mut all: BTreeMap<_, _> = assigned
+        .chain(unread)
+        .map(|(topic, partition)| (TopicPartition { topic, partition }, Standing::UNREAD))
+        .collect();
     for &(topic, partition, committed) in committed {
         all.insert(TopicPartition { topic, partition }, Standing { committed, queue: None });
     }
     for WorkingOn { topic, partitions, .. } in queues {
         // Jobs also wait in partitions that no worker has asked for yet.
-        let count = image.and_then(|image| image.topics.get(topic)).map_or(0, |entry| entry.partitions.len());
         let untouched =
-            (0..).take(count).map(|partition| OpenRecords { partition, ..OpenRecords::default() });
+            partitions_of(*topic).map(|partition| OpenRecords { partition, ..OpenRecords::default() });
         for queue in untouched.chain(partitions.iter().copied()) {
             let place = TopicPartition { topic: *topic, partition: queue.partition };
             all.entry(place).or_insert(Standing::UNREAD).queue = Some(queue);

@@ -24,6 +24,10 @@ async fn each_change_and_login_has_one_line_with_principal_and_resource() {
         .await
         .expect(200);
     send("PATCH /groups/auditors", json!({"topic": "audited", "max_attempts": 1})).await.expect(200);
+    send("PATCH /groups/auditors", json!({"topic": "audited", "dead_letter_topic": "foreign"}))
+        .await
+        .expect(403);
+    send("POST /groups/auditors/reset", json!({"topic": "foreign", "to": "latest"})).await.expect(403);
     send("POST /topics/audited/publish", json!({"value": 1})).await.expect(200);
     let receipt = send("POST /take", job).await.expect(200)["records"][0]["receipt"].clone();
     let failure =
@@ -54,6 +58,8 @@ async fn each_change_and_login_has_one_line_with_principal_and_resource() {
         "http topic.create audited-2 ok",
         "http topic.create foreign FORBIDDEN",
         "http group.configure auditors ok",
+        "http group.configure auditors FORBIDDEN",
+        "http group.reset auditors FORBIDDEN",
         "kafka login cluster ok",
         "kafka topic.delete audited-2 ok",
     ];
