@@ -405,7 +405,11 @@ async fn a_worker_says_where_its_group_goes_on_if_that_is_elsewhere() {
     let arguments = ["subscribe", "t", "--group-id", "g", "--from", "earliest", "--until-end"];
     let output = pubsub(&url, &arguments, String::new()).await;
     assert_eq!(text(&output.stdout), "3\n");
-    assert!(text(&output.stderr).contains("the group resumes at 0:2"), "{}", text(&output.stderr));
+    assert!(
+        text(&output.stderr).contains("resumes at its committed offsets, 0:2"),
+        "{}",
+        text(&output.stderr)
+    );
     broker.committed.lock().unwrap().push(1);
     let output = pubsub(&url, &[&arguments[..], &["--no-commit"]].concat(), String::new()).await;
     assert_eq!(text(&output.stdout), "1\n2\n3\n", "who does not commit reads again");

@@ -234,7 +234,7 @@ mod tests {
     fn an_offset_that_is_a_time_is_named_as_such() {
         assert!(!is_beyond(1_000, 0) && is_beyond(1_797_646_553, 12) && !is_beyond(u64::MAX, u64::MAX));
         let said = beyond(&TopicName::try_from("t").unwrap(), 0, 1_797_646_553_000, 12).to_string();
-        assert!(said.contains("ends at 12") && said.contains("timestamp:1797646553000"), "{said}");
+        assert!(said.contains("ends at offset 12") && said.contains("timestamp:1797646553000"), "{said}");
     }
 
     #[test]
