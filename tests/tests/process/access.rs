@@ -470,6 +470,7 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
     let topic = Topic::create(&cluster, 1, "signed", "rf=3&wait=ready").await;
     let stop = Arc::new(AtomicBool::new(false));
     let (client, name) = (Client::new(&cluster.urls()).unwrap(), topic.name.clone());
+    let (progress, mut acknowledged) = tokio::sync::watch::channel(0);
     let publishing = tokio::spawn({
         let stop = stop.clone();
         async move {
@@ -478,6 +479,7 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
             while !stop.load(Ordering::Relaxed) {
                 producer.publish(&NewRecord::json(&published).unwrap()).await.unwrap();
                 published += 1;
+                progress.send_replace(published);
             }
             published
         }
@@ -489,11 +491,13 @@ async fn the_clusters_secret_changes_under_load_without_a_failed_publish() {
             cluster.sigterm(id).await.unwrap();
             cluster.start_broker(id);
             cluster.wait_ready().await;
+            let before = *acknowledged.borrow();
+            acknowledged.wait_for(|count| *count > before + 20).await.expect("no publish failed");
         }
     }
     stop.store(true, Ordering::Relaxed);
     let published: u64 = publishing.await.expect("no publish failed");
-    assert!(published > 100, "{published}");
+
     let end = async || {
         let end = topic.replicas(1).await?["partitions"][0]["high_watermark"].as_u64();
         anyhow::ensure!(end == Some(published), "{end:?} of {published}");

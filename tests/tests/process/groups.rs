@@ -422,7 +422,7 @@ async fn a_group_that_nobody_reads_for_begins_where_it_is_told_to() {
         (&shown["partitions"][0]["before"], &shown["partitions"][1]["next_offset"]),
         (&json!(5), &json!(10))
     );
-    assert_eq!(group.committed(1).await.unwrap(), BTreeMap::from([(0, 5)]), "nothing was changed");
+    assert_eq!(group.committed(1).await.unwrap(), BTreeMap::from([(0, 5), (1, -1)]), "nothing was changed");
     let stamp = topic.poll(1, "partition=1&from_offset=0&max_records=1").await.unwrap().expect(200);
     let stamp = stamp["records"][0]["ts_ms"].as_i64().unwrap();
     for (via, body, expected) in [
