@@ -124,7 +124,7 @@ export class Member {
       this.#takenOver = error;
       this.end();
       const name = `${this.#consumer} of group ${this.#group}`;
-      this.#say(`consumer ${name} is stopping: another consumer with that name now reads ${this.#topic}; omit the name, or make it unique`);
+      this.#say(`consumer ${name} is stopping: another consumer with the same name now reads ${this.#topic}; omit the name, or make it unique`);
     }
     return this.#takenOver;
   }
