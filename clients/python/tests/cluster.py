@@ -193,6 +193,9 @@ class Cluster:
         assert process.poll() is None, f"broker {number} ended\n{self.log(number)}"
         try:
             ready = httpx.get(f"{self.url(number)}/readyz", trust_env=False).status_code == 200
+            if self._auth != "off":
+                # The list of brokers needs a token.
+                return ready or None
             brokers = httpx.get(f"{self.url(number)}/admin/brokers", trust_env=False).json()["brokers"]
         except (httpx.HTTPError, KeyError, ValueError):
             return None
