@@ -72,7 +72,10 @@ async fn bury(service: &Service, hopeless: &Hopeless) -> ServiceResult<Burial> {
             copy(hopeless, &topic.name, &record, form.as_ref())
         }
         None if page.from == *offset && page.is_empty() => return Ok(Burial::Later),
-        None if topic.entry.config.compact => notice(hopeless, &topic.name, key_at(&reading, hopeless).await),
+        // Below the log's start it was retention that removed the record.
+        None if topic.entry.config.compact && *offset >= page.log_start => {
+            notice(hopeless, &topic.name, key_at(&reading, hopeless).await)
+        }
         None => return Ok(Burial::Gone),
     };
     let Some(copy) = copy else {

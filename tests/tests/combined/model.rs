@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The seeds of `make test`. Add any seed that has found a fault.
-const SEEDS: [u64; 4] = [1, 2, 4, 6];
+const SEEDS: [u64; 5] = [1, 2, 4, 6, 2_013_461_375];
 /// Combinations in which faults were found. The seeds must keep reaching them when operations or weights change.
 const COMBINATIONS: [&str; 7] = [
     "a Kafka record is dead-lettered",
