@@ -224,7 +224,9 @@ impl Lease {
         if self.0.is_none() {
             return response.into();
         }
-        if response.capacity() - response.len() > PIECE_BYTES {
+        // A buffer that grew by doubling stays as it is: glibc reuses only blocks up to the size that it has seen freed, and would
+        // map new pages for every response.
+        if response.capacity() - response.len() > response.len().max(PIECE_BYTES) {
             response.shrink_to_fit();
         }
         self.begin_sending(response.capacity());
