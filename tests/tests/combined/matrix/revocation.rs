@@ -180,10 +180,11 @@ impl Case {
         request.wait_ms = WAIT_MS;
         let outcome = within("the end", Duration::from_secs(60), async || {
             let outcome = request.send(&mut connection, api).await;
-            ensure!(
-                api == Api::Fetch || !matches!(&outcome, Ok(response) if response.code == 0),
-                "still a member"
-            );
+            if let (Api::Heartbeat, Ok(response)) = (api, &outcome) {
+                ensure!(response.code != 0, "still a member");
+                // A heartbeat that the revocation overtakes is refused like one that lost a grant. The next ends the connection.
+                ensure!(self.loss != Loss::Token, "still connected: {response:?}");
+            }
             Ok(outcome)
         });
         match outcome.await? {
