@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers slow-readers image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -128,6 +128,12 @@ slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind
 
 readers: setup ## Measure what many waiting readers cost publishers, release build (READERS=200, SECONDS_EACH=60)
 	@scripts/readers.sh
+
+idle-partitions: ## Measure what idle partitions cost, release build (PARTITIONS=30000, SECONDS_EACH=10, PUBSUB_PROGRAM=FILE)
+	@scripts/replication.sh idle
+
+catch-up: ## Measure what a broker that catches up costs publishers, release build (SECONDS_EACH=10, PUBSUB_PROGRAM=FILE)
+	@scripts/replication.sh catch-up
 
 image: setup ## Build the container image, and load it into Docker if that is running
 	@scripts/image.sh

@@ -11,8 +11,10 @@ mod confirm;
 mod epochs;
 mod follower;
 mod isr;
+mod keep_alive;
 mod leader;
 mod link;
+mod loads;
 mod log;
 mod producers;
 mod replica;
@@ -22,7 +24,9 @@ mod step;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod timers;
+mod turns;
 mod writes;
 
 use crate::Mono;
@@ -40,10 +44,6 @@ use std::sync::Arc;
 pub use step::{Action, Input};
 use timers::Timer;
 
-/// A follower hears of each partition at least this often.
-const KEEP_ALIVE_MS: u64 = 500;
-/// Keep-alives fall due on multiples of this, so that those of many partitions share a request.
-const KEEP_ALIVE_GRID_MS: u64 = 100;
 /// First pause before a broker that did not answer is tried again; doubles up to the maximum.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 500;
@@ -265,7 +265,7 @@ pub struct ReplicaView {
     pub log_end: Offset,
     /// On the leader: how far each other replica is proven to match.
     pub followers: BTreeMap<BrokerId, Option<Offset>>,
-    /// On a follower: when the leader was last heard.
+    /// On a follower: when the leader last sent an item of this partition. That is rare if the partition is idle.
     pub leader_seen: Option<Mono>,
 }
 
@@ -283,6 +283,9 @@ pub struct Replicas {
     reserve_available: bool,
     replicas: BTreeMap<TopicPartition, Replica>,
     links: BTreeMap<BrokerId, link::Pushes>,
+    keep_alive: keep_alive::KeepAlive,
+    /// When this broker last appended published records, as their leader or as an in-sync follower.
+    published_at: Option<Mono>,
     gathered: BTreeMap<TopicPartition, appends::Gathered>,
     /// Partitions whose gathered records are to be placed once they are not busy.
     flushed: BTreeSet<TopicPartition>,
@@ -335,6 +338,8 @@ impl Replicas {
             reserve_available: true,
             replicas,
             links: BTreeMap::new(),
+            keep_alive: keep_alive::KeepAlive::default(),
+            published_at: None,
             gathered: BTreeMap::new(),
             flushed: BTreeSet::new(),
             wall: 0,
@@ -409,9 +414,12 @@ impl Replicas {
     fn fire_timers(&mut self) {
         while let Some((at, timer)) = self.timers.due(self.now) {
             match timer {
-                Timer::KeepAlive(id, partition) => self.keep_alive_due(at, id, partition),
+                Timer::KeepAlive => self.keep_alive_due(),
+                Timer::Replaced => self.replaced_due(),
                 Timer::Retry(id, partition) => self.wake(partition, id),
-                Timer::Link(id) => self.link_due(at, id),
+                Timer::Link(id) => {
+                    self.busy.insert(id);
+                }
                 Timer::Lag => self.lag_due(at),
                 Timer::Ask(partition) => self.ask_due(at, partition),
                 Timer::Company => {}

@@ -240,6 +240,10 @@ impl Replicas {
         let leader_epoch = log.leader_epoch;
         let write = self.writes.stage(partition, log);
         log.append(id, write, &batch);
+        self.published_at = Some(self.now);
+        for id in leading.followers.keys().filter(|id| leading.is_throttled(**id)) {
+            self.links.entry(*id).or_default().note_published(batch.bytes().len());
+        }
         if !leading.followers.is_empty() {
             let before = leading.tail.bytes();
             leading.tail.push(batch);

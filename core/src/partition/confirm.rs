@@ -18,7 +18,7 @@ impl Leading {
         self.confirming.back().is_some_and(|last| proved <= last.after) && self.may_lead_next(id)
     }
 
-    fn may_lead_next(&self, id: BrokerId) -> bool {
+    pub(super) fn may_lead_next(&self, id: BrokerId) -> bool {
         let adding = self.asked.as_ref().is_some_and(|asked| asked.adding.contains_key(&id));
         adding || self.isr.contains(&id)
     }

@@ -125,6 +125,9 @@ impl Replicas {
                 Err(offset) => return self.refuse_other_records(item, offset),
             },
         };
+        if in_isr && !new.is_empty() {
+            self.published_at = Some(self.now);
+        }
         self.append_from_leader(item.partition, cut, &new);
         self.vouch(item)
     }

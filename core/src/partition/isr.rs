@@ -45,6 +45,22 @@ impl Replicas {
         self.tell_confirmed(partition);
         // After the high watermark: a follower that is behind what can be committed without it would hold it back.
         self.ask(partition, false);
+        self.wake_awaited(partition);
+    }
+
+    /// Wakes the followers whose response is needed. After `ask`, because a member that is being added must confirm leadership too.
+    fn wake_awaited(&mut self, partition: TopicPartition) {
+        let heard_since = self.heard_since();
+        let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else { return };
+        for id in leading.followers.keys().filter(|id| leading.awaits_response(**id, heard_since)) {
+            self.links.entry(*id).or_default().queue.insert(partition);
+            self.busy.insert(*id);
+        }
+    }
+
+    /// Returns since when a follower must have responded in order to join the ISR.
+    pub(super) fn heard_since(&self) -> Mono {
+        self.now.saturating_sub(self.ms(super::LAG_MS))
     }
 
     /// Asks the controller for the ISR that the rules want, if they want another. An open wish is replaced only when it
@@ -52,7 +68,7 @@ impl Replicas {
     fn ask(&mut self, partition: TopicPartition, again: bool) {
         let (me, steady, patience) = (self.config.me, self.steady, self.ms(super::LAG_MS));
         let again_at = self.now + self.ms(super::ASK_AGAIN_MS);
-        let heard_since = self.now.saturating_sub(patience);
+        let heard_since = self.heard_since();
         let Some(own_epoch) = self.registered else { return };
         let early = self.rules.without(Weakening::ShrinkBeforeCommit);
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };

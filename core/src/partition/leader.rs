@@ -96,16 +96,20 @@ pub(super) struct Progress {
     /// Where the next item starts: a batch boundary of the leader's log.
     pub(super) next: Offset,
     pub(super) load: Load,
-    /// The high watermark that it last took.
-    pub(super) high_watermark: Option<Offset>,
-    pub(super) sent_at: Option<Mono>,
+    /// What it last acknowledged. `None` causes an item even if nothing has changed.
+    pub(super) bounds: Option<Bounds>,
     /// When it last proved anything: who is silent does not join, however little there was to prove.
     pub(super) matched_at: Option<Mono>,
-    /// The one keep-alive timer that counts.
-    pub(super) keep_alive_at: Mono,
     /// Nothing is sent before.
     pub(super) hold_until: Mono,
     pub(super) lag: Option<Lag>,
+}
+
+/// What every item tells a follower about the leader's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Bounds {
+    pub(super) log_start: Offset,
+    pub(super) high_watermark: Offset,
 }
 
 /// Where the batches of the next item come from.
@@ -143,11 +147,7 @@ impl Lag {
 }
 
 impl Progress {
-    pub(super) fn new(
-        registration: Option<(BrokerEpoch, BrokerState)>,
-        next: Offset,
-        keep_alive_at: Mono,
-    ) -> Self {
+    pub(super) fn new(registration: Option<(BrokerEpoch, BrokerState)>, next: Offset) -> Self {
         Self {
             registration: registration.map(|found| found.0),
             fenced: registration.is_none_or(|found| found.1 == BrokerState::Fenced),
@@ -156,10 +156,8 @@ impl Progress {
             proved: 0,
             next,
             load: Load::No,
-            high_watermark: None,
-            sent_at: None,
+            bounds: None,
             matched_at: None,
-            keep_alive_at,
             hold_until: 0,
             lag: None,
         }
@@ -279,6 +277,19 @@ impl Leading {
         };
         let heard = progress.matched_at.is_some_and(|at| at >= heard_since);
         heard && progress.active && progress.matched.is_some_and(|matched| matched >= floor)
+    }
+
+    /// Returns whether a follower must respond to an item even if nothing has changed: to prove this leader's leadership, or to
+    /// show that it is still there before it joins the ISR.
+    pub(super) fn awaits_response(&self, id: BrokerId, heard_since: Mono) -> bool {
+        let unheard =
+            |progress: &Progress| progress.active && progress.matched_at.is_some_and(|at| at < heard_since);
+        self.needs_proof(id) || (!self.isr.contains(&id) && self.followers.get(&id).is_some_and(unheard))
+    }
+
+    /// Returns whether a follower's catch-up may be slowed down: no publisher waits for it.
+    pub(super) fn is_throttled(&self, id: BrokerId) -> bool {
+        !self.may_lead_next(id) && self.alive >= self.min_isr
     }
 
     /// Returns the ISR to ask for, if it differs from the committed one.

@@ -1,13 +1,16 @@
 //! Links to the followers' brokers: one request under way for each broker, all partitions sharing it.
 
-use super::leader::{self, Load, Progress};
+use super::leader::{self, Bounds, Load, Progress};
 use super::log::Log;
 use super::replica::Replica;
+use super::throttle::Throttle;
 use super::timers::Timer;
+use super::turns::Turns;
 use super::{Action, Replicas};
 use crate::Mono;
+use crate::control::image::BrokerState;
 use crate::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
-use crate::limits::{LOAD_BYTES_MAX, LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
+use crate::limits::{LOADS_MAX, REPLICATE_BYTES_MAX, REPLICATE_ITEM_BYTES};
 use crate::record::Batch;
 use crate::rules::Weakening;
 use crate::wire::internal::{ReplicateItem, ReplicateOutcome, ReplicateReply, ReplicateRequest};
@@ -16,18 +19,21 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// The link to one broker.
 #[derive(Debug, Default)]
 pub(super) struct Pushes {
-    /// Partitions that may have something to send, each once, in turn.
-    queue: VecDeque<TopicPartition>,
-    queued: BTreeSet<TopicPartition>,
+    /// Partitions that are led here and have a replica there.
+    pub(super) led: Turns,
+    /// Partitions that may have something to send. Whatever gives a partition something to send must add it: no timer does.
+    pub(super) queue: Turns,
     outstanding: Option<Outstanding>,
     /// Nothing is sent before; grows while the broker does not answer.
     ready_at: Mono,
     backoff_ms: u64,
     /// Batches on their way from disk or waiting to be sent, by the epoch they were asked for in.
-    loads: BTreeMap<TopicPartition, LeaderEpoch>,
-    /// Partitions that wait for room among the loads, each once.
-    wait_for_load: VecDeque<TopicPartition>,
-    waiting: BTreeSet<TopicPartition>,
+    pub(super) loads: BTreeMap<TopicPartition, LeaderEpoch>,
+    /// Partitions that wait for room among the loads, and whose publishers wait for this follower.
+    pub(super) wait_urgent: Turns,
+    /// The other partitions that wait for room. They also wait for the throttle.
+    pub(super) wait_throttled: Turns,
+    pub(super) throttle: Throttle,
 }
 
 #[derive(Debug)]
@@ -38,6 +44,8 @@ struct Outstanding {
     items: Vec<Sent>,
     /// Partitions of which batches are under way.
     carried: BTreeSet<TopicPartition>,
+    /// Bytes that were read from disk for throttled partitions.
+    catch_up_bytes: usize,
 }
 
 /// What the leader must remember of an item to understand its outcome.
@@ -50,7 +58,7 @@ struct Sent {
     end: Offset,
     /// End of the leader's log when it was sent: who proves that much was not behind then.
     log_end: Offset,
-    high_watermark: Offset,
+    bounds: Bounds,
 }
 
 /// What a partition has for a link.
@@ -64,75 +72,76 @@ enum Next {
 }
 
 impl Pushes {
-    pub(super) fn push(&mut self, partition: TopicPartition) {
-        if self.queued.insert(partition) {
-            self.queue.push_back(partition);
-        }
-    }
-
     /// Returns whether batches of a partition are under way and not answered for.
     pub(super) fn carries(&self, partition: TopicPartition) -> bool {
         self.outstanding.as_ref().is_some_and(|outstanding| outstanding.carried.contains(&partition))
     }
 
-    fn pop(&mut self) -> Option<TopicPartition> {
-        let first = self.queue.pop_front()?;
-        self.queued.remove(&first);
-        Some(first)
+    pub(super) fn is_idle(&self) -> bool {
+        self.outstanding.is_none() && self.queue.is_empty()
     }
 
-    fn push_front(&mut self, partition: TopicPartition) {
-        if self.queued.insert(partition) {
-            self.queue.push_front(partition);
+    /// Notes bytes that were published to a partition in which the follower is throttled.
+    pub(super) fn note_published(&mut self, bytes: usize) {
+        // What is published while the follower is down belongs to its backlog.
+        if self.backoff_ms == 0 {
+            self.throttle.earn(bytes);
         }
     }
 
-    fn release(&mut self, partition: TopicPartition) {
-        self.loads.remove(&partition);
-        if let Some(next) = self.wait_for_load.pop_front() {
-            self.waiting.remove(&next);
-            self.push(next);
+    /// Takes the next partition to look at, and returns whether it may start a load.
+    fn pop(&mut self, now: Mono) -> Option<(TopicPartition, bool)> {
+        let mut loading = None;
+        if self.loads.len() < LOADS_MAX {
+            loading = self.wait_urgent.advance();
+            if loading.is_none() && !self.throttle.is_paused(now) {
+                loading = self.wait_throttled.advance();
+            }
         }
+        let partition = loading.or_else(|| self.queue.advance())?;
+        for turns in [&mut self.queue, &mut self.wait_urgent, &mut self.wait_throttled] {
+            turns.remove(partition);
+        }
+        Some((partition, loading.is_some()))
     }
 }
 
 impl Replicas {
     /// Queues a partition at one follower's link.
     pub(super) fn wake(&mut self, partition: TopicPartition, id: BrokerId) {
-        self.links.entry(id).or_default().push(partition);
+        self.links.entry(id).or_default().queue.insert(partition);
         self.busy.insert(id);
     }
 
     pub(super) fn wake_followers(&mut self, partition: TopicPartition) {
         let Some(leading) = self.replicas.get(&partition).and_then(Replica::leading) else { return };
         for id in leading.followers.keys() {
-            self.links.entry(*id).or_default().push(partition);
+            self.links.entry(*id).or_default().queue.insert(partition);
             self.busy.insert(*id);
         }
     }
 
     pub(super) fn add_follower(&mut self, partition: TopicPartition, id: BrokerId, progress: Progress) {
-        self.timers.set(progress.keep_alive_at, Timer::KeepAlive(id, partition));
-        if let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) {
-            leading.followers.insert(id, progress);
-        }
+        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        leading.followers.insert(id, progress);
+        self.links.entry(id).or_default().led.insert(partition);
         self.wake(partition, id);
+        self.arm_keep_alive();
     }
 
     pub(super) fn drop_follower(&mut self, partition: TopicPartition, id: BrokerId) {
         let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        self.behind.remove(&(partition, id));
         if let Some(progress) = leading.followers.remove(&id) {
-            self.release_load(partition, id, &progress.load);
+            self.forget_follower(partition, id, &progress);
         }
     }
 
-    /// Gives up loaded batches. One that is still being read keeps its place until it arrives: two reads of one partition
-    /// could not be told apart.
-    pub(super) fn release_load(&mut self, partition: TopicPartition, id: BrokerId, load: &Load) {
-        if let (Load::Ready(_), Some(link)) = (load, self.links.get_mut(&id)) {
-            link.release(partition);
-            self.busy.insert(id);
+    /// Releases what a follower that was removed from its partition held outside of it.
+    pub(super) fn forget_follower(&mut self, partition: TopicPartition, id: BrokerId, progress: &Progress) {
+        self.behind.remove(&(partition, id));
+        self.release_load(partition, id, &progress.load);
+        if let Some(link) = self.links.get_mut(&id) {
+            link.led.remove(partition);
         }
     }
 
@@ -140,22 +149,35 @@ impl Replicas {
     pub(super) fn pump(&mut self, id: BrokerId) {
         let now = self.now;
         let Some(image) = self.image.as_ref().filter(|_| self.registered.is_some()) else { return };
-        let Some(to_epoch) = leader::registration(image, id).map(|found| found.0) else { return };
+        let Some((to_epoch, state)) = leader::registration(image, id) else { return };
         let Some(mut link) = self.links.remove(&id) else { return };
         if link.outstanding.is_none() && link.ready_at <= now {
-            let items = self.gather_items(id, &mut link);
+            // One item is enough to notice that a broker is back, however many partitions wait for it.
+            let is_down = state == BrokerState::Fenced && link.backoff_ms > 0;
+            let items = self.gather_items(id, &mut link, if is_down { 1 } else { usize::MAX });
             if !items.is_empty() {
                 let sent = items.iter().filter_map(|item| self.sent(item)).collect();
                 let with_batches = items.iter().filter(|item| !item.batches.is_empty());
                 let carried = with_batches.map(|item| item.partition).collect();
                 self.pushed += 1;
-                link.outstanding = Some(Outstanding { number: self.pushed, to_epoch, items: sent, carried });
+                let catch_up_bytes = self.catch_up_bytes(id, &link, &items);
+                link.outstanding =
+                    Some(Outstanding { number: self.pushed, to_epoch, items: sent, carried, catch_up_bytes });
                 let from_epoch = self.registered.unwrap_or(BrokerEpoch(0));
                 let request = ReplicateRequest { from_epoch, to_epoch, items };
                 self.out.pushes.push(Action::Push { to: id, request });
             }
         }
         self.links.insert(id, link);
+    }
+
+    fn catch_up_bytes(&self, id: BrokerId, link: &Pushes, items: &[ReplicateItem]) -> usize {
+        let throttled = |item: &&ReplicateItem| {
+            let leading = self.replicas.get(&item.partition).and_then(Replica::leading);
+            leading.is_some_and(|leading| leading.is_throttled(id))
+        };
+        let loaded = items.iter().filter(|item| link.loads.contains_key(&item.partition));
+        loaded.filter(throttled).map(batch_bytes).sum()
     }
 
     fn sent(&self, item: &ReplicateItem) -> Option<Sent> {
@@ -166,58 +188,39 @@ impl Replicas {
             from: item.from,
             end: item.batches.last().map_or(item.from, Batch::end_offset),
             log_end,
-            high_watermark: item.high_watermark,
+            bounds: Bounds { log_start: item.log_start, high_watermark: item.high_watermark },
         })
     }
 
-    fn gather_items(&mut self, id: BrokerId, link: &mut Pushes) -> Vec<ReplicateItem> {
+    fn gather_items(&mut self, id: BrokerId, link: &mut Pushes, items_max: usize) -> Vec<ReplicateItem> {
         let mut items = Vec::new();
         let mut room = REPLICATE_BYTES_MAX;
-        while let Some(partition) = link.pop() {
+        while items.len() < items_max
+            && let Some((partition, may_load)) = link.pop(self.now)
+        {
             match self.next_item(partition, id, room, items.is_empty()) {
                 Next::Nothing => {}
                 Next::NoRoom => {
-                    link.push_front(partition);
+                    link.queue.insert_first(partition);
                     break;
                 }
                 Next::Item(item) => {
-                    let bytes: usize = item.batches.iter().map(|batch| batch.bytes().len()).sum();
-                    room = room.saturating_sub(bytes + REPLICATE_ITEM_BYTES);
+                    room = room.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
                     items.push(item);
                 }
-                Next::Load(from) => self.load(partition, id, link, from),
+                Next::Load(from) => self.load(partition, id, link, from, may_load),
             }
         }
         items
     }
 
-    /// Asks for batches of the own log, unless enough of them are on their way for this broker.
-    fn load(&mut self, partition: TopicPartition, id: BrokerId, link: &mut Pushes, from: Offset) {
-        let steady = self.steady;
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        let Some(progress) = leading.followers.get_mut(&id) else { return };
-        if let Some(lag) = &mut progress.lag {
-            lag.pause(steady);
-        }
-        if link.loads.len() >= LOADS_MAX || link.loads.contains_key(&partition) {
-            if link.waiting.insert(partition) {
-                link.wait_for_load.push_back(partition);
-            }
-            return;
-        }
-        progress.load = Load::Asked(from);
-        link.loads.insert(partition, log.leader_epoch);
-        self.out.rest.push(Action::Load { to: id, partition, from, bytes_max: LOAD_BYTES_MAX });
-    }
-
     /// Makes the next item of a partition for a follower. `room` may be passed by the first item of a request only.
     fn next_item(&mut self, partition: TopicPartition, id: BrokerId, room: usize, first: bool) -> Next {
-        let (now, pause) = (self.now, self.ms(super::KEEP_ALIVE_MS));
-        let steady = self.steady;
+        let (now, steady, heard_since) = (self.now, self.steady, self.heard_since());
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return Next::Nothing;
         };
-        let asked_for = leading.needs_proof(id);
+        let due = leading.awaits_response(id, heard_since);
         let Some(progress) = leading.followers.get_mut(&id) else { return Next::Nothing };
         if progress.load == Load::No {
             // What lies before is deleted; a follower that lacks it starts over here.
@@ -226,10 +229,9 @@ impl Replicas {
         if progress.hold_until > now || matches!(progress.load, Load::Asked(_)) {
             return Next::Nothing;
         }
-        let due = asked_for || progress.sent_at.is_none_or(|sent| sent + pause <= now);
         let news = progress.next < log.end
-            || progress.matched.is_none()
-            || progress.high_watermark != Some(log.high_watermark);
+            || progress.matched.is_none_or(|matched| matched < log.end)
+            || progress.bounds != Some(Bounds { log_start: log.start, high_watermark: log.high_watermark });
         if !news && !due {
             return Next::Nothing;
         }
@@ -256,7 +258,6 @@ impl Replicas {
         if batches.is_empty() && limit.is_some() && progress.matched.is_some() && progress.next < log.end {
             return Next::NoRoom;
         }
-        progress.sent_at = Some(now);
         if let Some(lag) = &mut progress.lag {
             lag.run(steady);
         }
@@ -279,6 +280,11 @@ impl Replicas {
             return;
         };
         link.backoff_ms = 0;
+        if outstanding.catch_up_bytes > 0
+            && let Some(at) = link.throttle.charge(outstanding.catch_up_bytes, self.now, self.published_at)
+        {
+            self.timers.set(at, Timer::Link(from));
+        }
         for (sent, outcome) in outstanding.items.iter().zip(reply.outcomes) {
             self.learn_outcome(from, &outstanding, *sent, outcome);
         }
@@ -292,10 +298,10 @@ impl Replicas {
         link.ready_at = now + link.backoff_ms;
         self.timers.set(link.ready_at, Timer::Link(id));
         for sent in items {
-            link.push(sent.partition);
+            link.queue.insert(sent.partition);
             let led = self.replicas.get_mut(&sent.partition).and_then(Replica::led);
             if let Some(progress) = led.and_then(|(_, leading)| leading.followers.get_mut(&id)) {
-                progress.high_watermark = None;
+                progress.bounds = None;
             }
         }
     }
@@ -321,7 +327,7 @@ impl Replicas {
                 progress.next = match_end;
                 progress.matched_at = Some(now);
                 progress.proved = request.number;
-                progress.high_watermark = Some(sent.high_watermark);
+                progress.bounds = Some(sent.bounds);
                 progress.judge_lag(match_end >= sent.log_end, match_end >= log.end, steady);
                 let used_up = progress.drop_loaded();
                 if progress.lag.is_none() {
@@ -342,6 +348,7 @@ impl Replicas {
             ReplicateOutcome::Fenced { leader_epoch } if leader_epoch > log.leader_epoch => {
                 // Not adopted: this broker may be the one that the image, once it arrives, gives that epoch to.
                 self.set_part(partition, super::replica::Duty::Follower, None);
+                self.note_replaced(partition, leader_epoch);
             }
             ReplicateOutcome::Fenced { .. } | ReplicateOutcome::Unknown | ReplicateOutcome::Full => {
                 let (next, hold) = (progress.next, now + retry);
@@ -360,7 +367,7 @@ impl Replicas {
         let Some(progress) = leading.followers.get_mut(&id) else { return };
         progress.matched = None;
         progress.next = next;
-        progress.high_watermark = None;
+        progress.bounds = None;
         progress.hold_until = hold;
         let load = std::mem::take(&mut progress.load);
         self.release_load(partition, id, &load);
@@ -369,78 +376,6 @@ impl Replicas {
             self.timers.set(hold, Timer::Retry(id, partition));
         }
         self.wake(partition, id);
-    }
-
-    /// Takes batches read from disk.
-    pub(super) fn loaded(
-        &mut self,
-        id: BrokerId,
-        partition: TopicPartition,
-        from: Offset,
-        mut batches: Vec<Batch>,
-    ) {
-        // A gap may have grown over the place where the follower's log ends.
-        if let Some(first) = batches.first_mut().filter(|first| first.is_gap() && first.base_offset() < from)
-        {
-            *first = first.gap_from(from);
-        }
-        let (now, retry) = (self.now, self.ms(super::RETRY_MS));
-        let Some(link) = self.links.get_mut(&id) else { return };
-        let Some(epoch) = link.loads.get(&partition).copied() else { return };
-        self.busy.insert(id);
-        let led = self.replicas.get_mut(&partition).and_then(Replica::led);
-        let progress = led.and_then(|(log, leading)| {
-            let progress = leading.followers.get_mut(&id)?;
-            (log.leader_epoch == epoch && progress.load == Load::Asked(from)).then_some((log, progress))
-        });
-        let Some((log, progress)) = progress else {
-            link.release(partition);
-            link.push(partition);
-            return;
-        };
-        if fits(log, from, &batches) {
-            progress.load = Load::Ready(batches.into());
-            link.push(partition);
-        } else {
-            progress.load = Load::No;
-            progress.hold_until = now + retry;
-            link.release(partition);
-            self.timers.set(progress.hold_until, Timer::Retry(id, partition));
-        }
-    }
-
-    /// Tries a broker again whose back-off ends.
-    pub(super) fn link_due(&mut self, at: Mono, id: BrokerId) {
-        if self.links.get(&id).is_some_and(|link| link.ready_at == at) {
-            self.busy.insert(id);
-        }
-    }
-
-    /// Lets a follower hear of a partition if it did not lately.
-    pub(super) fn keep_alive_due(&mut self, at: Mono, id: BrokerId, partition: TopicPartition) {
-        let (now, pause) = (self.now, self.ms(super::KEEP_ALIVE_MS));
-        let Some((_, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        let Some(progress) = leading.followers.get_mut(&id) else { return };
-        if progress.keep_alive_at != at {
-            return;
-        }
-        let quiet_from = progress.sent_at.map_or(now, |sent| sent + pause);
-        let due = quiet_from <= now;
-        let next = self.keep_alive_after(if due { now } else { quiet_from - pause });
-        let led = self.replicas.get_mut(&partition).and_then(Replica::led);
-        if let Some(progress) = led.and_then(|(_, leading)| leading.followers.get_mut(&id)) {
-            progress.keep_alive_at = next;
-        }
-        self.timers.set(next, Timer::KeepAlive(id, partition));
-        if due {
-            self.wake(partition, id);
-        }
-    }
-
-    /// Returns when a partition last sent at `sent` must send again, on a grid so that many fall due together.
-    pub(super) fn keep_alive_after(&self, sent: Mono) -> Mono {
-        let grid = self.ms(super::KEEP_ALIVE_GRID_MS).max(1);
-        (sent + self.ms(super::KEEP_ALIVE_MS)).next_multiple_of(grid)
     }
 }
 
@@ -459,6 +394,10 @@ fn take<'a>(batches: impl Iterator<Item = &'a Batch>, limit: Option<usize>) -> V
     taken
 }
 
+fn batch_bytes(item: &ReplicateItem) -> usize {
+    item.batches.iter().map(|batch| batch.bytes().len()).sum()
+}
+
 fn item(partition: TopicPartition, log: &Log, from: Offset, batches: Vec<Batch>) -> ReplicateItem {
     ReplicateItem {
         partition,
@@ -469,16 +408,4 @@ fn item(partition: TopicPartition, log: &Log, from: Offset, batches: Vec<Batch>)
         high_watermark: log.high_watermark,
         log_start: log.start,
     }
-}
-
-/// Returns whether batches read from disk are the log's from the one that contains `from` on.
-fn fits(log: &Log, from: Offset, batches: &[Batch]) -> bool {
-    let Some(first) = batches.first() else { return false };
-    let mut end = first.base_offset();
-    let contiguous = batches.iter().all(|batch| {
-        let follows = batch.base_offset() == end && batch.end_offset() <= log.end;
-        end = batch.end_offset();
-        follows && log.epochs.epoch_at(end - 1) == Some(batch.leader_epoch())
-    });
-    contiguous && first.base_offset() <= from && from < first.end_offset()
 }

@@ -6,7 +6,7 @@ use crate::ids::{LeaderEpoch, Offset, TopicPartition};
 use crate::rules::Weakening;
 
 impl Replicas {
-    /// Moves the start of a log that is led in this term. Followers hear of it with the next request to them.
+    /// Moves the start of a log that is led in this term, and tells the followers.
     pub(super) fn trim(&mut self, partition: TopicPartition, epoch: LeaderEpoch, to: Offset) {
         let unbounded = self.rules.without(Weakening::TrimUncommitted);
         let led = self.replicas.get_mut(&partition).and_then(Replica::led);
@@ -19,5 +19,6 @@ impl Replicas {
         log.epochs.forget_below(to);
         self.writes.stage(partition, log);
         self.seen.insert(partition);
+        self.wake_followers(partition);
     }
 }

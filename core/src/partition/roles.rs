@@ -116,8 +116,7 @@ impl Replicas {
         }
         for (id, found, end) in fresh {
             self.drop_follower(partition, id);
-            let progress = Progress::new(found, end, self.keep_alive_after(self.now));
-            self.add_follower(partition, id, progress);
+            self.add_follower(partition, id, Progress::new(found, end));
         }
         self.watch_members(partition);
         self.touched.insert(partition);
@@ -188,8 +187,7 @@ impl Replicas {
             self.out.rest.push(Action::Acked { ticket: append.ticket, result });
         }
         for (id, progress) in old.followers {
-            self.behind.remove(&(partition, id));
-            self.release_load(partition, id, &progress.load);
+            self.forget_follower(partition, id, &progress);
         }
     }
 

@@ -2,6 +2,8 @@
 //! and random interleavings.
 #![allow(clippy::unwrap_used)]
 
+mod catch_up;
+mod idle;
 mod producers;
 mod random;
 mod scenarios;

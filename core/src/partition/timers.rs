@@ -1,4 +1,4 @@
-//! Deadlines of the machine: sorted, so that idle partitions cost nothing until their turn.
+//! Deadlines of the machine: sorted, and none for an idle partition.
 
 use crate::Mono;
 use crate::ids::{BrokerId, TopicPartition};
@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 /// What falls due. Entries are never removed early: the owner keeps the time that counts, and ignores other firings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// A follower is to hear of a partition even without news.
-    KeepAlive(BrokerId, TopicPartition),
+    /// Idle links are to carry a request.
+    KeepAlive,
+    /// The image should by now show the newer leader that a follower reported.
+    Replaced,
     /// A follower that could not take an item is to be asked again.
     Retry(BrokerId, TopicPartition),
-    /// A broker that did not answer is to be tried again.
+    /// A link's backoff, or a pause of its throttle, ends.
     Link(BrokerId),
     /// Followers that are behind are to be judged.
     Lag,

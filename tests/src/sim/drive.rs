@@ -464,7 +464,9 @@ impl World {
         }
         entry.replicas.iter().find_map(|replica| {
             let shown = self.view(*replica, partition);
-            let whole = shown.is_some_and(|shown| shown.high_watermark == view.high_watermark);
+            let whole = shown.is_some_and(|shown| {
+                shown.high_watermark == view.high_watermark && shown.log_start >= view.log_start
+            });
             (!whole).then(|| format!("replica {replica} shows {shown:?}, the leader {view:?}"))
         })
     }

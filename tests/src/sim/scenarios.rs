@@ -3,6 +3,7 @@
 mod bad_days;
 mod election;
 mod groups;
+mod idle;
 mod moves;
 mod producers;
 mod replication;
@@ -32,7 +33,7 @@ pub const MIXES: [Scenario; 6] = [
 ];
 
 /// The named courses of events that break naive designs.
-pub const NAMED: [Scenario; 58] = [
+pub const NAMED: [Scenario; 59] = [
     three("split_brain_classic_bully", election::split_brain_classic_bully),
     three("late_coordinator_message", election::late_coordinator_message),
     three("promise_forgotten_on_crash", election::promise_forgotten_on_crash),
@@ -63,6 +64,7 @@ pub const NAMED: [Scenario; 58] = [
     three("leader_resumes_same_epoch", replication::leader_resumes_same_epoch),
     three("commits_with_too_few_copies", replication::commits_with_too_few_copies),
     three("stale_replica_is_not_elected", replication::stale_replica_is_not_elected),
+    three("idle_partitions_are_forgotten", idle::idle_partitions_are_forgotten),
     five("move_ends_before_sync", moves::move_ends_before_sync),
     five("drained_broker_is_taken_away", moves::drained_broker_is_taken_away),
     five("replica_moved_away_and_back", moves::replica_moved_away_and_back),

@@ -54,6 +54,7 @@ scenarios! {
     leader_resumes_same_epoch
     commits_with_too_few_copies
     stale_replica_is_not_elected
+    idle_partitions_are_forgotten
     move_ends_before_sync
     drained_broker_is_taken_away
     replica_moved_away_and_back

@@ -2,6 +2,7 @@
 
 use super::super::*;
 use super::world::*;
+use crate::control::Ticket;
 use proptest::prelude::*;
 
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +18,9 @@ enum Step {
     Restart(u32),
     Wipe(u32),
     Fence(u32),
+    Unfence(u32),
+    Trim(u32),
+    Confirm(u32),
     Wait(u64),
     Compact(u32, u64),
 }
@@ -35,6 +39,9 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => id.clone().prop_map(Step::Restart),
         1 => id.clone().prop_map(Step::Wipe),
         1 => id.clone().prop_map(Step::Fence),
+        1 => id.clone().prop_map(Step::Unfence),
+        2 => id.clone().prop_map(Step::Trim),
+        2 => id.clone().prop_map(Step::Confirm),
         3 => (id, any::<u64>()).prop_map(|(id, dead)| Step::Compact(id, dead)),
         6 => (0_u64..1_500).prop_map(Step::Wait),
     ]
@@ -44,6 +51,8 @@ struct Run {
     world: World,
     acked: Vec<(u64, u64)>,
     wipes: u32,
+    /// Questions about leadership: the broker, its process and the ticket.
+    confirms: Vec<(u32, RunId, u64)>,
 }
 
 impl Run {
@@ -98,8 +107,16 @@ impl Run {
                 world.fence(id);
                 if world.entry().leader == Some(BrokerId(id)) {
                     self.restart(id);
+                } else if world.isr() == [1, 2, 3] {
+                    world.edit_part(0, |entry| {
+                        entry.isr.retain(|member| member.0 != id);
+                        entry.part_epoch.0 += 1;
+                    });
                 }
             }
+            Step::Unfence(id) => world.unfence(id),
+            Step::Trim(id) => self.trim(id),
+            Step::Confirm(id) => self.confirm(id),
             Step::Compact(id, dead) => world.compact(id, dead),
             Step::Wait(ms) => {
                 world.now += ms;
@@ -107,6 +124,41 @@ impl Run {
             }
         }
         self.note_acked();
+    }
+
+    fn trim(&mut self, id: u32) {
+        let Some(view) = self.world.nodes[&id].views.get(&part(0)) else { return };
+        let (leader_epoch, to) = (view.leader_epoch, view.high_watermark);
+        self.world.step(id, Input::Trim { partition: part(0), leader_epoch, to });
+    }
+
+    fn confirm(&mut self, id: u32) {
+        let node = &self.world.nodes[&id];
+        let Some(leader_epoch) = node.views.get(&part(0)).map(|view| view.leader_epoch) else { return };
+        let ticket = u64::try_from(self.confirms.len()).unwrap();
+        self.confirms.push((id, node.run, ticket));
+        self.world.step(id, Input::Confirm { ticket: Ticket(ticket), partition: part(0), leader_epoch });
+    }
+
+    /// V1 in an idle partition: once the faults stop, the replicas agree without a new publish, term or registration.
+    fn rest(&mut self) {
+        let world = &mut self.world;
+        (1..=3).for_each(|id| world.unfence(id));
+        let Some(BrokerId(leader)) = world.entry().leader else { return };
+        world.run(4_000);
+        assert_eq!(world.isr(), [1, 2, 3], "everyone is in sync again");
+        let led = world.view(leader);
+        assert_eq!(led.high_watermark, led.log_end);
+        for view in (1..=3).map(|id| world.view(id)) {
+            assert!(
+                view.high_watermark == led.log_end && view.log_start >= led.log_start,
+                "{view:?} {led:?}"
+            );
+        }
+        for (id, run, ticket) in &self.confirms {
+            let node = &world.nodes[id];
+            assert!(node.run != *run || node.confirmed.contains_key(ticket), "question {ticket} is open");
+        }
     }
 
     fn restart(&mut self, id: u32) {
@@ -141,12 +193,10 @@ impl Run {
         let world = &self.world;
         assert_eq!(world.isr(), [1, 2, 3], "everyone is in sync again");
         let shown = world.view(1).high_watermark;
+        let start = (1..=3).map(|id| world.view(id).log_start).max().unwrap();
+        let kept = |id| world.epochs(id).into_iter().filter(|at| at.0 >= start).collect::<Vec<_>>();
         for id in 1..=3 {
-            assert_eq!(
-                (world.view(id).high_watermark, world.epochs(id)),
-                (shown, world.epochs(1)),
-                "broker {id}"
-            );
+            assert_eq!((world.view(id).high_watermark, kept(id)), (shown, kept(1)), "broker {id}");
         }
         let committed = world.committed.get(&part(0)).map_or(&[][..], Vec::as_slice);
         for (offset, epoch) in &self.acked {
@@ -161,10 +211,12 @@ impl Run {
     }
 }
 
-fn run(steps: &[Step]) {
-    let mut run = Run { world: World::new(1), acked: Vec::new(), wipes: 0 };
+fn run(steps: &[Step], keep_alives: bool) {
+    let world = if keep_alives { World::new(1) } else { World::new(1).without_keep_alives() };
+    let mut run = Run { world, acked: Vec::new(), wipes: 0, confirms: Vec::new() };
     run.world.learn_all();
     steps.iter().for_each(|step| run.perform(*step));
+    run.rest();
     run.heal();
 }
 
@@ -173,6 +225,11 @@ proptest! {
 
     #[test]
     fn committed_records_are_never_lost_or_shown_differently(steps in prop::collection::vec(any_step(), 0..250)) {
-        run(&steps);
+        run(&steps, true);
+    }
+
+    #[test]
+    fn replicas_agree_without_keep_alives(steps in prop::collection::vec(any_step(), 0..250)) {
+        run(&steps, false);
     }
 }

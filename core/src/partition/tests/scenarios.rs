@@ -580,18 +580,6 @@ fn what_can_not_be_taken_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn idle_partitions_cost_one_request_each_half_second() {
-    let mut world = World::new(50);
-    world.learn_all();
-    world.settle();
-    world.run(2_000);
-    let before = world.pushes;
-    world.run(10_000);
-    let sent = world.pushes - before;
-    assert!((36..=44).contains(&sent), "{sent} requests to two followers in ten seconds");
-}
-
-#[test]
 fn a_follower_far_behind_catches_up_from_disk() {
     let mut world = settled();
     world.crash(3);

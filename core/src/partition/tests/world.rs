@@ -125,6 +125,12 @@ pub(super) struct World {
     pub(super) committed: BTreeMap<TopicPartition, Vec<Batch>>,
     pub(super) rules: Rules,
     pub(super) pushes: u64,
+    pub(super) items: usize,
+    /// Views that were shown.
+    pub(super) shown: u64,
+    /// Whether the logs are compared after every step, which is slow for large ones.
+    pub(super) checked: bool,
+    keep_alives: bool,
     tickets: u64,
     runs: u128,
 }
@@ -178,6 +184,10 @@ impl World {
             committed: BTreeMap::new(),
             rules,
             pushes: 0,
+            items: 0,
+            shown: 0,
+            checked: true,
+            keep_alives: true,
             tickets: 0,
             runs: 0,
         };
@@ -202,6 +212,15 @@ impl World {
         world
     }
 
+    /// Disables keep-alives. With few partitions they would soon repair whatever a rule forgot to send.
+    pub(super) fn without_keep_alives(mut self) -> Self {
+        self.keep_alives = false;
+        for machine in self.nodes.values_mut().filter_map(|node| node.machine.as_mut()) {
+            machine.keep_alive.armed = true;
+        }
+        self
+    }
+
     pub(super) fn node(&mut self, id: u32) -> &mut Node {
         self.nodes.get_mut(&id).unwrap()
     }
@@ -210,6 +229,7 @@ impl World {
     pub(super) fn start(&mut self, id: u32) {
         self.runs += 1;
         let (now, run, rules) = (self.now, RunId(Uuid::from_u128(self.runs)), self.rules);
+        let keep_alives = self.keep_alives;
         let node = self.node(id);
         let stored = node.disk.iter().map(|(partition, disk)| StoredReplica {
             partition: *partition,
@@ -221,7 +241,8 @@ impl World {
             producers: disk.producers.clone(),
         });
         let config = ReplicasConfig { me: BrokerId(id), run_id: run, timeout_scale: 1, rules };
-        let machine = Replicas::new(now, config, stored.collect());
+        let mut machine = Replicas::new(now, config, stored.collect());
+        machine.keep_alive.armed = !keep_alives;
         node.machine = Some(machine);
         node.run = run;
     }
@@ -281,6 +302,10 @@ impl World {
         self.edit(|image| image.brokers.get_mut(&BrokerId(id)).unwrap().state = BrokerState::Fenced);
     }
 
+    pub(super) fn unfence(&mut self, id: u32) {
+        self.edit(|image| image.brokers.get_mut(&BrokerId(id)).unwrap().state = BrokerState::Active);
+    }
+
     pub(super) fn entry(&self) -> &PartitionEntry {
         &self.image.topics[&TOPIC].partitions[0]
     }
@@ -300,6 +325,7 @@ impl World {
                 Action::Write { id, writes } => node.unsynced.push_back((id, writes)),
                 Action::Push { to, request } => {
                     self.pushes += 1;
+                    self.items += request.items.len();
                     self.packets.push(Packet::Request { from: id, run: node.run, to: to.0, request });
                 }
                 Action::Load { to, partition, from, bytes_max } => {
@@ -317,6 +343,7 @@ impl World {
                 }
                 Action::Visible { partition, view } => match view {
                     Some(view) => {
+                        self.shown += 1;
                         node.views.insert(partition, view);
                     }
                     None => {
@@ -327,7 +354,9 @@ impl World {
                 Action::Alarm { id, .. } => self.alarms.push(id),
             }
         }
-        self.check(id);
+        if self.checked {
+            self.check(id);
+        }
     }
 
     /// R2 and R3 after every step: what a leader commits extends what was committed, what a replica shows is part of it.

@@ -15,7 +15,7 @@ use std::rc::Rc;
 pub(super) struct Cast {
     pub(super) partition: TopicPartition,
     pub(super) leader: BrokerId,
-    controller: BrokerId,
+    pub(super) controller: BrokerId,
     pub(super) follower: BrokerId,
 }
 
@@ -223,11 +223,19 @@ pub(super) fn ack_counts_unverified_suffix(world: &mut World) -> Flow {
     until_in_sync(world, cast.partition, old, true)?;
     world.run_for(1_000)?;
     // A keep-alive proves the match up to here; its answer comes when the leader has gone on.
+    let probed = Cell::new(false);
     world.network.rule(move |packet| {
-        let answer = packet.from == old && kind(&packet.body) == "answer";
-        if answer { Verdict::Hold } else { Verdict::Pass }
+        if let Body::Push { request, .. } = &packet.body
+            && packet.to == old
+            && request.items.iter().any(|item| item.partition == cast.partition)
+        {
+            probed.set(true);
+        }
+        let answer = packet.from == old && packet.to == new && kind(&packet.body) == "answer";
+        if answer && probed.get() { Verdict::Hold } else { Verdict::Pass }
     });
-    world.run_until(2_000, |world| !world.network.held().is_empty())?;
+    // The partitions of a link take turns.
+    world.run_until(15_000, |world| !world.network.held().is_empty())?;
     publish_some(world, new, cast.partition, Acks::All, 1)?;
     world.network.rule(move |packet| {
         if packet.to == old && kind(&packet.body) == "push" { Verdict::Drop } else { Verdict::Pass }

@@ -1,0 +1,74 @@
+//! Keep-alives: one for each link, however many partitions share it.
+//!
+//! Nothing that a follower must learn waits for a keep-alive: new records, a new high watermark or log start, a new registration
+//! and a needed proof each wake their partition. The keep-alive detects a broken connection, and a leader that was replaced
+//! while it is cut off from the controller. It is an ordinary item without batches, for another partition each time.
+
+use super::Replicas;
+use super::replica::Replica;
+use super::timers::Timer;
+use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
+
+/// An idle link carries a request this often.
+const KEEP_ALIVE_MS: u64 = 500;
+/// How long the image may lag behind a follower's before all partitions are checked: one heartbeat.
+const IMAGE_GRACE_MS: u64 = 250;
+
+/// Each of the two timers is set at most once at a time.
+#[derive(Debug, Default)]
+pub(super) struct KeepAlive {
+    pub(super) armed: bool,
+    /// A leader epoch that a follower reported, and that the image is given time to show.
+    newer_epoch: Option<(TopicPartition, LeaderEpoch)>,
+}
+
+impl Replicas {
+    pub(super) fn arm_keep_alive(&mut self) {
+        if !self.keep_alive.armed && self.links.values().any(|link| !link.led.is_empty()) {
+            self.keep_alive.armed = true;
+            self.timers.set(self.now + self.ms(KEEP_ALIVE_MS), Timer::KeepAlive);
+        }
+    }
+
+    /// Sends one item over every idle link.
+    pub(super) fn keep_alive_due(&mut self) {
+        let idle = self.links.iter_mut().filter(|(_, link)| link.is_idle());
+        let probes: Vec<_> = idle.filter_map(|(id, link)| Some((link.led.advance()?, *id))).collect();
+        for (partition, id) in probes {
+            self.probe(partition, id);
+        }
+        self.keep_alive.armed = false;
+        self.arm_keep_alive();
+    }
+
+    /// Notes that a follower knows a newer leader of a partition.
+    pub(super) fn note_replaced(&mut self, partition: TopicPartition, epoch: LeaderEpoch) {
+        if self.keep_alive.newer_epoch.is_none() {
+            self.keep_alive.newer_epoch = Some((partition, epoch));
+            self.timers.set(self.now + self.ms(IMAGE_GRACE_MS), Timer::Replaced);
+        }
+    }
+
+    /// Asks the followers about every led partition if the image still lacks the newer epoch. A broker that receives no images
+    /// is fenced, and loses all its partitions at once.
+    pub(super) fn replaced_due(&mut self) {
+        let Some((partition, epoch)) = self.keep_alive.newer_epoch.take() else { return };
+        if self.entry(partition).is_none_or(|entry| entry.leader_epoch >= epoch) {
+            return;
+        }
+        let links = self.links.iter();
+        let probes: Vec<_> = links.flat_map(|(id, link)| link.led.iter().map(|led| (led, *id))).collect();
+        for (partition, id) in probes {
+            self.probe(partition, id);
+        }
+    }
+
+    /// Sends a follower an item even if nothing has changed.
+    fn probe(&mut self, partition: TopicPartition, id: BrokerId) {
+        let led = self.replicas.get_mut(&partition).and_then(Replica::led);
+        if let Some(progress) = led.and_then(|(_, leading)| leading.followers.get_mut(&id)) {
+            progress.bounds = None;
+            self.wake(partition, id);
+        }
+    }
+}
