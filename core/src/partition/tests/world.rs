@@ -365,7 +365,9 @@ impl World {
         for (partition, view) in &node.views {
             let Some(disk) = node.disk.get(partition) else { continue };
             let chain = self.committed.entry(*partition).or_default();
-            let shown = disk.batches.iter().filter(|batch| batch.end_offset() <= view.high_watermark);
+            // What lies below the log start stays on disk until the write that drops it is synced, but nobody can read it.
+            let readable = view.log_start + 1..=view.high_watermark;
+            let shown = disk.batches.iter().filter(|batch| readable.contains(&batch.end_offset()));
             for batch in shown.filter(|batch| !batch.is_gap()) {
                 match chain.iter().find(|known| known.end_offset() > batch.base_offset()) {
                     Some(known) => {
