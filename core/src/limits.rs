@@ -63,6 +63,9 @@ pub const GATHER_BYTES_MAX: usize = 256 << 10;
 /// Idempotent producers that a replica remembers in one partition; the longest silent ones are forgotten first. About
 /// 1 MiB when full.
 pub const PRODUCERS_MAX: usize = 4_096;
+/// The same over all replicas of a broker, where a producer counts once for each partition. About 60 MiB when full, and twice
+/// that if every producer has written several batches.
+pub const BROKER_PRODUCERS_MAX: usize = 250_000;
 /// Committed batches that are remembered of each, so that one that is sent again is answered with its offset.
 pub const PRODUCER_BATCHES_MAX: usize = 5;
 /// Largest body of a request between brokers, bytes; messages of the control machines that are larger go in pieces.

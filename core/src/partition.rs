@@ -9,6 +9,7 @@ mod appends;
 mod company;
 mod confirm;
 mod epochs;
+mod expiry;
 mod follower;
 mod isr;
 mod keep_alive;
@@ -282,6 +283,7 @@ pub struct Replicas {
     storage_healthy: bool,
     reserve_available: bool,
     replicas: BTreeMap<TopicPartition, Replica>,
+    expiry: expiry::Expiry,
     links: BTreeMap<BrokerId, link::Pushes>,
     keep_alive: keep_alive::KeepAlive,
     /// When this broker last appended published records, as their leader or as an in-sync follower.
@@ -323,10 +325,12 @@ struct Out {
 impl Replicas {
     /// Makes the machine with the replicas found on disk. All are offline until an image registers this run.
     pub fn new(now: Mono, config: ReplicasConfig, stored: Vec<StoredReplica>) -> Self {
-        let replicas = stored
+        let mut replicas = stored
             .into_iter()
             .map(|stored| (stored.partition, Replica::new(log::Log::stored(stored))))
             .collect();
+        let mut expiry = expiry::Expiry::default();
+        expiry.load(&mut replicas);
         Self {
             rules: config.rules,
             config,
@@ -337,6 +341,7 @@ impl Replicas {
             storage_healthy: true,
             reserve_available: true,
             replicas,
+            expiry,
             links: BTreeMap::new(),
             keep_alive: keep_alive::KeepAlive::default(),
             published_at: None,

@@ -60,7 +60,7 @@ impl Log {
         if self.epochs.enter(batch.leader_epoch(), batch.base_offset()) {
             write.epoch_starts.push((batch.leader_epoch(), batch.base_offset()));
         }
-        write.forgotten.extend(self.producers.enter(batch, self.high_watermark));
+        write.forgotten.extend(self.producers.enter(batch, self.high_watermark, id));
         write.batches.push(batch.clone());
     }
 

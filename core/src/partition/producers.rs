@@ -4,7 +4,7 @@
 //! What is remembered follows from the log alone: every replica enters a batch as it appends it, so a new leader knows
 //! what the old one knew of all that is committed. After KIP-98, but by count instead of by time: no clock decides.
 
-use super::AppendError;
+use super::{AppendError, WriteId};
 use crate::ids::Offset;
 use crate::limits::{PRODUCER_BATCHES_MAX, PRODUCERS_MAX};
 use crate::record::{Batch, Producer};
@@ -52,13 +52,19 @@ pub(super) enum Verdict {
     Refused(AppendError),
 }
 
+/// Orders producers of different partitions by their last batch: the write that appended it, or `None` for one that was found
+/// on disk, and then its timestamp.
+pub(super) type LastUse = (Option<WriteId>, i64);
+
 /// All idempotent producers of one log.
 #[derive(Debug, Default)]
 pub(super) struct Producers {
     /// Batches of each, in the order of the log; never none.
     held: BTreeMap<Uuid, VecDeque<ProducerBatch>>,
     /// Each producer by the offset of its last batch: who was silent longest comes first.
-    by_last: BTreeMap<Offset, Uuid>,
+    by_last: BTreeMap<Offset, (Uuid, LastUse)>,
+    /// A producer may have been forgotten, although there are fewer than [`PRODUCERS_MAX`].
+    incomplete: bool,
 }
 
 impl Producers {
@@ -66,37 +72,62 @@ impl Producers {
     pub(super) fn stored(batches: Vec<ProducerBatch>) -> Self {
         let mut producers = Self::default();
         for batch in batches {
-            producers.push(batch);
+            producers.push(batch, None);
         }
         producers
     }
 
-    fn push(&mut self, batch: ProducerBatch) {
+    fn push(&mut self, batch: ProducerBatch, write: Option<WriteId>) {
         let id = batch.producer.id;
         let held = self.held.entry(id).or_default();
         if let Some(last) = held.back() {
             self.by_last.remove(&last.base_offset);
         }
         held.push_back(batch);
-        self.by_last.insert(batch.base_offset, id);
+        self.by_last.insert(batch.base_offset, (id, (write, batch.timestamp_ms)));
     }
 
     /// Enters a batch that is appended. Returns of whom everything below an offset is forgotten: batches that may still be
     /// cut off the log are kept, and [`PRODUCER_BATCHES_MAX`] below them, so that a cut uncovers what was known before.
-    pub(super) fn enter(&mut self, batch: &Batch, high_watermark: Offset) -> Vec<(Uuid, Offset)> {
+    pub(super) fn enter(
+        &mut self,
+        batch: &Batch,
+        high_watermark: Offset,
+        write: WriteId,
+    ) -> Vec<(Uuid, Offset)> {
         let Some(batch) = ProducerBatch::of(batch) else { return Vec::new() };
-        self.push(batch);
+        self.push(batch, Some(write));
         let mut forgotten: Vec<_> = self.forget_old(batch.producer.id, high_watermark).into_iter().collect();
         while self.held.len() > PRODUCERS_MAX
-            && let Some((last, id)) = self.by_last.first_key_value().map(|(last, id)| (*last, *id))
-            && last < high_watermark
+            && let Some(idlest) = self.forget_idlest(high_watermark)
         {
-            self.by_last.remove(&last);
-            self.held.remove(&id);
-            // No further: the same write may hold a later batch of that producer, which begins anew.
-            forgotten.push((id, last + 1));
+            forgotten.push(idlest);
         }
         forgotten
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.held.len()
+    }
+
+    pub(super) fn mark_incomplete(&mut self) {
+        self.incomplete = true;
+    }
+
+    /// Returns the last use of the producer that has been idle longest, if all its batches are committed.
+    pub(super) fn idlest(&self, high_watermark: Offset) -> Option<LastUse> {
+        let (last, (_, last_use)) = self.by_last.first_key_value()?;
+        (*last < high_watermark).then_some(*last_use)
+    }
+
+    /// Forgets that producer. Returns it, and the offset below which its batches are to be removed from the disk.
+    pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
+        self.idlest(high_watermark)?;
+        let (last, (id, _)) = self.by_last.pop_first()?;
+        self.held.remove(&id);
+        self.incomplete = true;
+        // No further: the same write may hold a later batch of that producer, which begins anew.
+        Some((id, last + 1))
     }
 
     fn forget_old(&mut self, id: Uuid, high_watermark: Offset) -> Option<(Uuid, Offset)> {
@@ -110,12 +141,12 @@ impl Producers {
 
     /// Forgets batches at and above the log's new end.
     pub(super) fn truncate(&mut self, to: Offset) {
-        for (_, id) in self.by_last.split_off(&to) {
+        for (_, (id, last_use)) in self.by_last.split_off(&to) {
             let Some(held) = self.held.get_mut(&id) else { continue };
             while held.pop_back_if(|batch| batch.base_offset >= to).is_some() {}
             match held.back() {
                 Some(last) => {
-                    self.by_last.insert(last.base_offset, id);
+                    self.by_last.insert(last.base_offset, (id, last_use));
                 }
                 None => {
                     self.held.remove(&id);
@@ -137,7 +168,7 @@ impl Producers {
         let Some((held, last)) = self.held.get(&producer.id).and_then(|held| Some((held, held.back()?)))
         else {
             // A replica that was created after records were deleted never saw their producers.
-            let may_have_forgotten = self.held.len() >= PRODUCERS_MAX || log_start > 0;
+            let may_have_forgotten = self.incomplete || self.held.len() >= PRODUCERS_MAX || log_start > 0;
             return if may_have_forgotten { Verdict::New } else { begin() };
         };
         let epoch = last.producer.epoch;
@@ -211,8 +242,8 @@ mod tests {
             Verdict::New,
             "an unknown producer begins anywhere"
         );
-        producers.enter(&batch(producer(0, 40), 2, 100), 0);
-        producers.enter(&batch(producer(0, 42), 3, 107), 0);
+        producers.enter(&batch(producer(0, 40), 2, 100), 0, WriteId(0));
+        producers.enter(&batch(producer(0, 42), 3, 107), 0, WriteId(0));
         assert_eq!(producers.judge(producer(0, 45), 1, 0), Verdict::New);
         assert_eq!(producers.judge(producer(0, 40), 2, 0), held(100));
         assert_eq!(producers.judge(producer(0, 43), 2, 0), held(108), "a part of a batch");
@@ -223,14 +254,14 @@ mod tests {
         let of_kafka = |first_sequence| Producer { id: Producer::kafka_id(7), epoch: 0, first_sequence };
         let last = (1 << 31) - 1;
         let mut producers = Producers::default();
-        producers.enter(&batch(of_kafka(last - 1), 3, 100), 0);
+        producers.enter(&batch(of_kafka(last - 1), 3, 100), 0, WriteId(0));
         assert_eq!(producers.judge(of_kafka(1), 1, 0), Verdict::New);
         assert_eq!(producers.judge(of_kafka(last - 1), 3, 0), held(100));
         assert_eq!(
             producers.judge(of_kafka(2), 1, 0),
             Verdict::Refused(AppendError::OutOfOrder { expected: 1 << 31 | 1 })
         );
-        producers.enter(&batch(of_kafka(1), 1, 103), 0);
+        producers.enter(&batch(of_kafka(1), 1, 103), 0, WriteId(0));
         assert_eq!(producers.judge(of_kafka(last - 1), 3, 0), held(100));
         assert_eq!(producers.judge(of_kafka(1), 1, 0), held(103));
     }
@@ -246,7 +277,7 @@ mod tests {
         assert_eq!(producers.judge(of_kafka(0, 0, 1), 1, 50), Verdict::New, "records were deleted");
         let many = u64::try_from(PRODUCERS_MAX).unwrap();
         for id in 0..=many {
-            producers.enter(&batch(of_kafka(id, 0, 0), 1, id), id);
+            producers.enter(&batch(of_kafka(id, 0, 0), 1, id), id, WriteId(0));
         }
         assert_eq!(producers.judge(of_kafka(0, 0, 7), 1, 0), Verdict::New, "it was forgotten");
         assert_eq!(producers.judge(of_kafka(many, 1, 1), 1, 50), refused, "a new epoch");
@@ -257,7 +288,7 @@ mod tests {
     fn a_kafka_batch_that_is_not_known_to_be_stored_is_out_of_order_and_never_a_duplicate() {
         let of_kafka = |first_sequence| Producer { id: Producer::kafka_id(7), epoch: 0, first_sequence };
         let mut producers = Producers::default();
-        producers.enter(&batch(of_kafka(5), 3, 100), 0);
+        producers.enter(&batch(of_kafka(5), 3, 100), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 8 });
         assert_eq!(producers.judge(of_kafka(0), 5, 100), refused, "it was overtaken");
         assert_eq!(producers.judge(of_kafka(5), 2, 100), refused, "a part of a batch");
@@ -267,7 +298,7 @@ mod tests {
     #[test]
     fn a_gap_and_a_batch_that_is_only_partly_there_are_refused() {
         let mut producers = Producers::default();
-        producers.enter(&batch(producer(0, 0), 2, 0), 0);
+        producers.enter(&batch(producer(0, 0), 2, 0), 0, WriteId(0));
         let refused = Verdict::Refused(AppendError::OutOfOrder { expected: 2 });
         assert_eq!(producers.judge(producer(0, 3), 1, 0), refused);
         assert_eq!(producers.judge(producer(0, 1), 2, 0), refused);
@@ -276,9 +307,9 @@ mod tests {
     #[test]
     fn a_higher_epoch_begins_anew_and_fences_the_lower_one() {
         let mut producers = Producers::default();
-        producers.enter(&batch(producer(3, 9), 1, 0), 0);
+        producers.enter(&batch(producer(3, 9), 1, 0), 0, WriteId(0));
         assert_eq!(producers.judge(producer(4, 0), 1, 0), Verdict::New);
-        producers.enter(&batch(producer(4, 0), 1, 1), 0);
+        producers.enter(&batch(producer(4, 0), 1, 1), 0, WriteId(0));
         let fenced = Verdict::Refused(AppendError::ProducerFenced { epoch: 4 });
         assert_eq!(producers.judge(producer(3, 9), 1, 0), fenced);
         assert_eq!(producers.judge(producer(3, 10), 1, 0), fenced);
@@ -288,7 +319,7 @@ mod tests {
     #[test]
     fn all_sequences_of_an_epoch_can_be_used() {
         let mut producers = Producers::default();
-        producers.enter(&batch(producer(0, u32::MAX - 1), 2, 0), 0);
+        producers.enter(&batch(producer(0, u32::MAX - 1), 2, 0), 0, WriteId(0));
         assert_eq!(producers.judge(producer(0, u32::MAX), 1, 0), held(1));
         let refused = Verdict::Refused(AppendError::Duplicate);
         assert_eq!(producers.judge(producer(0, 0), 1, 0), refused, "an epoch does not begin again");
@@ -299,7 +330,7 @@ mod tests {
         let mut producers = Producers::default();
         for sequence in 0..20 {
             // Nothing above offset 3 is committed, so nothing above it may be forgotten.
-            assert_eq!(producers.enter(&batch(producer(0, sequence), 1, sequence.into()), 3), []);
+            assert_eq!(producers.enter(&batch(producer(0, sequence), 1, sequence.into()), 3, WriteId(0)), []);
         }
         producers.truncate(3);
         assert_eq!(producers.judge(producer(0, 3), 1, 0), Verdict::New);
@@ -314,7 +345,7 @@ mod tests {
         let mut forgotten = Vec::new();
         for sequence in 0..20 {
             let offset = Offset::from(sequence);
-            forgotten.extend(producers.enter(&batch(producer(0, sequence), 1, offset), offset));
+            forgotten.extend(producers.enter(&batch(producer(0, sequence), 1, offset), offset, WriteId(0)));
         }
         assert_eq!(forgotten.last(), Some(&(ID, 14)), "five committed ones and the new one are kept");
         assert_eq!(producers.judge(producer(0, 14), 1, 0), held(14));
@@ -326,7 +357,7 @@ mod tests {
         let mut producers = Producers::default();
         let enter = |producers: &mut Producers, id: u64, high_watermark| {
             let producer = Producer { id: Uuid::from_u128(u128::from(id) + 1), epoch: 0, first_sequence: 0 };
-            producers.enter(&batch(producer, 1, id), high_watermark)
+            producers.enter(&batch(producer, 1, id), high_watermark, WriteId(0))
         };
         let many = u64::try_from(PRODUCERS_MAX).unwrap();
         for id in 0..many {

@@ -33,6 +33,10 @@ impl Writes {
         self.staged.insert(partition, ReplicaWrite { delete: true, ..blank(partition) });
     }
 
+    pub(super) fn staged_partitions(&self) -> impl Iterator<Item = TopicPartition> {
+        self.staged.keys().copied()
+    }
+
     /// Returns whether batches are staged, which a truncation in the same write would come before.
     pub(super) fn appends(&self, partition: TopicPartition) -> bool {
         self.staged.get(&partition).is_some_and(|write| !write.batches.is_empty())
@@ -71,6 +75,7 @@ impl Replicas {
         if self.writes.staged.is_empty() {
             return;
         }
+        self.expire_producers();
         let id = self.writes.id();
         self.writes.sealed += 1;
         let mut staged = std::mem::take(&mut self.writes.staged);

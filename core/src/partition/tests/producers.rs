@@ -137,3 +137,93 @@ fn a_producers_batch_stays_alone_and_conditions_count_what_goes_before() {
         "plain records share a batch, the producer's stay alone"
     );
 }
+
+/// Three partitions on brokers that remember three producers.
+fn bounded() -> World {
+    let mut world = World::new(3);
+    (1..=3).for_each(|id| world.node(id).machine.as_mut().unwrap().expiry.bound = 3);
+    world.learn_all();
+    world.settle();
+    world
+}
+
+fn published_to(world: &mut World, partition: u32, batch: Batch) -> Result<bool, AppendError> {
+    let ticket = world.append(1, part(partition), batch, Acks::All);
+    world.step(1, Input::Flush { now_ms: 5 });
+    // Long enough for the high watermark to be written.
+    world.run(1_500);
+    world.nodes[&1].acked[&ticket].clone().map(|appended| appended.duplicate)
+}
+
+fn on_disk(world: &World, id: u32) -> BTreeSet<u128> {
+    let batches = world.nodes[&id].disk.values().flat_map(|disk| &disk.producers);
+    batches.map(|batch| batch.producer.id.as_u128()).collect()
+}
+
+fn of_kafka(id: u64, first_sequence: u32) -> Batch {
+    of(Producer::kafka_id(id).as_u128(), first_sequence, 1)
+}
+
+#[test]
+fn a_broker_forgets_the_producer_that_has_been_idle_longest_in_any_partition() {
+    let mut world = bounded();
+    for (partition, id, sequence) in [(0, 1, 0), (1, 2, 0), (2, 3, 0), (0, 1, 1), (2, 4, 0)] {
+        assert_eq!(published_to(&mut world, partition, of(id, sequence, 1)), Ok(false));
+    }
+    (1..=3).for_each(|id| assert_eq!(on_disk(&world, id), BTreeSet::from([1, 3, 4]), "broker {id}"));
+    assert_eq!(published_to(&mut world, 0, of(1, 0, 1)), Ok(true));
+    assert_eq!(published_to(&mut world, 1, of(2, 0, 1)), Ok(false), "it was forgotten");
+}
+
+#[test]
+fn a_broker_exceeds_its_bound_until_the_producers_batches_are_committed() {
+    let mut world = bounded();
+    world.cut.extend([(1, 2), (1, 3)]);
+    for id in 1..=5 {
+        world.publish(1, of(id, 0, 1), Acks::Leader);
+        world.settle();
+    }
+    assert_eq!(on_disk(&world, 1).len(), 5);
+    world.cut.clear();
+    world.run(2_000);
+    (1..=3).for_each(|id| assert_eq!(on_disk(&world, id), BTreeSet::from([3, 4, 5]), "broker {id}"));
+}
+
+#[test]
+fn the_producers_of_a_deleted_topic_do_not_count() {
+    let mut world = bounded();
+    (1..=3).for_each(|id| assert_eq!(published_to(&mut world, 0, of(id, 0, 1)), Ok(false)));
+    world.edit(|image| {
+        image.topics.remove(TOPIC);
+        image.tombstones.insert(TOPIC, 9);
+    });
+    world.learn(1);
+    assert_eq!(world.node(1).machine.as_ref().unwrap().expiry.total, 0);
+}
+
+#[test]
+fn a_kafka_producer_that_the_broker_forgot_may_continue_even_after_a_restart() {
+    for restarts in [false, true] {
+        let mut world = bounded();
+        for (partition, id) in [(0, 1), (1, 2), (1, 3), (1, 4)] {
+            assert_eq!(published_to(&mut world, partition, of_kafka(id, 0)), Ok(false));
+        }
+        if restarts {
+            world.crash(1);
+            world.start(1);
+            let machine = world.node(1).machine.as_mut().unwrap();
+            machine.expiry.bound = 3;
+            machine.expiry.load(&mut machine.replicas);
+            world.register(1);
+            world.elect(1);
+            world.edit_part(2, |entry| {
+                entry.leader = Some(BrokerId(1));
+                entry.leader_epoch.0 += 1;
+            });
+            world.run(1_000);
+        }
+        assert_eq!(published_to(&mut world, 0, of_kafka(1, 1)), Ok(false));
+        let refused = Err(AppendError::OutOfOrder { expected: 0 });
+        assert_eq!(published_to(&mut world, 2, of_kafka(9, 1)), refused, "this partition forgot nobody");
+    }
+}

@@ -1,0 +1,76 @@
+//! The bound on idempotent producers over all replicas of a broker: those that have been idle longest are forgotten first.
+//!
+//! Idleness is measured in this broker's writes, so no clock decides. Replicas of a partition may therefore forget a producer at
+//! different times, which matters only to a retry that is older than all that a broker remembers.
+
+use super::Replicas;
+use super::producers::{LastUse, Producers};
+use super::replica::Replica;
+use crate::ids::TopicPartition;
+use crate::limits::BROKER_PRODUCERS_MAX;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Producers that are forgotten in one write at most, so that a broker that starts far above the bound does not stall.
+const EXPIRED_PER_WRITE_MAX: usize = 1_000;
+
+/// An index of the producers of all replicas. It is updated with every write, because each change of a log is written.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    pub(super) bound: usize,
+    pub(super) total: usize,
+    /// Replicas that have producers: how many, and their entry in `idlest`.
+    counted: BTreeMap<TopicPartition, (usize, Option<LastUse>)>,
+    /// The next producer that each replica can forget.
+    idlest: BTreeSet<(LastUse, TopicPartition)>,
+}
+
+impl Default for Expiry {
+    fn default() -> Self {
+        Self { bound: BROKER_PRODUCERS_MAX, total: 0, counted: BTreeMap::new(), idlest: BTreeSet::new() }
+    }
+}
+
+impl Expiry {
+    /// Indexes the replicas that were found on disk.
+    pub(super) fn load(&mut self, replicas: &mut BTreeMap<TopicPartition, Replica>) {
+        replicas.iter().for_each(|(partition, replica)| self.update(*partition, Some(replica)));
+        // The disk does not record which replicas have forgotten a producer. Near the bound, any with records may have.
+        if self.total >= self.bound - self.bound / 10 {
+            let used = replicas.values_mut().filter(|replica| replica.log.end > 0);
+            used.map(|replica| &mut replica.log.producers).for_each(Producers::mark_incomplete);
+        }
+    }
+
+    fn update(&mut self, partition: TopicPartition, replica: Option<&Replica>) {
+        if let Some((count, idlest)) = self.counted.remove(&partition) {
+            self.total -= count;
+            if let Some(last_use) = idlest {
+                self.idlest.remove(&(last_use, partition));
+            }
+        }
+        let Some(log) = replica.map(|replica| &replica.log).filter(|log| log.producers.count() > 0) else {
+            return;
+        };
+        let (count, idlest) = (log.producers.count(), log.producers.idlest(log.high_watermark));
+        self.total += count;
+        self.counted.insert(partition, (count, idlest));
+        self.idlest.extend(idlest.map(|last_use| (last_use, partition)));
+    }
+}
+
+impl Replicas {
+    /// Counts the producers of the staged write, and adds the removal of those over the bound to it.
+    pub(super) fn expire_producers(&mut self) {
+        for partition in self.writes.staged_partitions() {
+            self.expiry.update(partition, self.replicas.get(&partition));
+        }
+        for _ in 0..self.expiry.total.saturating_sub(self.expiry.bound).min(EXPIRED_PER_WRITE_MAX) {
+            let Some((_, partition)) = self.expiry.idlest.first().copied() else { return };
+            if let Some(log) = self.replicas.get_mut(&partition).map(|replica| &mut replica.log) {
+                let forgotten = log.producers.forget_idlest(log.high_watermark);
+                self.writes.stage(partition, log).forgotten.extend(forgotten);
+            }
+            self.expiry.update(partition, self.replicas.get(&partition));
+        }
+    }
+}
