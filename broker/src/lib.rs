@@ -26,7 +26,7 @@ use cluster::groups::Grave;
 use cluster::leave::Leave;
 use cluster::replicas::{ReplicasHandle, ReplicasParts, ReplicasTask};
 use cluster::watermarks::Ends;
-use cluster::{control, delayed, discovery, groups, replicas};
+use cluster::{control, delayed, discovery, groups, handover, replicas};
 use config::{Args, Config};
 use kafka::Kafka;
 use net::tls::{Certificate, Encryption};
@@ -36,7 +36,7 @@ use peer::link::Links;
 use peer::rpc::{Names, PeerClient};
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::peer_tls::PeerTls;
-use pubsub_core::control::{Control, ControlConfig, Hard, Input, VERSIONS};
+use pubsub_core::control::{CatchUp, Control, ControlConfig, Hard, Input, VERSIONS};
 use pubsub_core::ids::{BrokerId, RunId};
 use pubsub_core::partition::{Replicas, ReplicasConfig, StoredReplica};
 use pubsub_core::rules::Rules;
@@ -45,7 +45,7 @@ use service::Service;
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU16};
+use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, Mutex};
 use store::{MetaStore, Store};
 use tasks::repair::Mender;
@@ -385,7 +385,8 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             found,
             started: shared.started,
             needs_level: AtomicU16::new(0),
-            caught_up: AtomicBool::new(false),
+            catch_up: Mutex::new(Some(CatchUp::default())),
+            gate: handover::Gate::default(),
         }),
     };
     let leave = shared.leave(&control, &stopping);
@@ -405,6 +406,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let encryption = Encryption { cluster: shared.tls.clone(), certificate: None, only: config.tls_only };
     tasks.control_thread(control_task, listeners.peer, peer_api::router(served), encryption.clone())?;
     tasks.spawn("replicas", |cancel| replicas_task.run(cancel));
+    tasks.spawn("handover", |cancel| handover::run(broker.clone(), cancel));
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
     tasks.spawn("damage", |cancel| shared.mender(&control, &opened.store).run(opened.damaged, cancel));
     spawn_background(&mut tasks, &service, graves);

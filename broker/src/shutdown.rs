@@ -2,6 +2,7 @@
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::{ControlTask, ToControl};
+use crate::cluster::handover;
 use crate::http::Api;
 use crate::net::server::serve;
 use crate::net::tls::Encryption;
@@ -18,14 +19,17 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+/// Longest wait for the publishes in flight before leadership is handed over.
+const PUBLISHES: Duration = Duration::from_secs(2);
 /// Longest wait for leaderships to be handed over.
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// Longest wait for records that came by links.
 const APPENDS: Duration = Duration::from_secs(2);
-/// Longest time from the signal to the end of the process: five times what the steps of [`Tasks::stop`] may take.
+/// Longest time from the signal to the end of the process: several times what the steps of [`Tasks::stop`] may take.
 const END_MAX: Duration = Duration::from_secs(50);
 
-/// All tasks of a broker. Order of the end: readiness fails, leadership is handed over, listeners drain, the rest stops.
+/// All tasks of a broker. Order of the end: readiness fails, publishes in flight finish, leadership is handed over, listeners
+/// drain, the rest stops.
 pub(crate) struct Tasks {
     tracker: TaskTracker,
     failures: mpsc::Sender<anyhow::Error>,
@@ -143,6 +147,9 @@ impl Tasks {
 
     pub(crate) async fn stop(mut self, broker: &Broker) {
         self.stopping.cancel();
+        if !handover::pause_all(broker, PUBLISHES, PUBLISHES + HAND_OVER).await {
+            tracing::warn!("publishes were still in flight when leadership was handed over");
+        }
         let (done, handed_over) = oneshot::channel();
         let hand_over = async {
             if broker.inner.control.inbox.send(ToControl::Stop(done)).await.is_ok() {

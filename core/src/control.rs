@@ -1,6 +1,8 @@
 //! The control plane of one broker: election, register, registration, sessions, gossip, composed into one machine.
 
+mod balance;
 mod candidacy;
+mod catch_up;
 mod change;
 #[cfg(test)]
 mod cluster;
@@ -15,6 +17,7 @@ mod fixture;
 mod found_anew;
 pub mod gossip;
 mod grants;
+mod handover;
 pub mod image;
 pub mod leave;
 mod machine;
@@ -32,6 +35,7 @@ mod tombstones;
 mod topics;
 mod voters;
 
+pub use catch_up::CatchUp;
 pub use event::{Event, IsrCause};
 pub use machine::Control;
 pub use risks::Risks;
@@ -42,7 +46,7 @@ use crate::ids::{
 };
 use crate::rules::Rules;
 use crate::wire::admin::TopicSettings;
-use crate::wire::internal::{AlterIsr, Message};
+use crate::wire::internal::{AlterIsr, Message, Pause};
 use image::Image;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -161,6 +165,8 @@ pub enum Input {
         /// It does.
         healthy: bool,
     },
+    /// The response to [`Action::Pause`]: the same request, with only the partitions that have no publish in flight.
+    Paused(Pause),
     /// The process is about to stop: hand over what it leads. [`Action::Stopped`] says when that is done or given up.
     Stop,
 }
@@ -185,6 +191,15 @@ pub enum Action {
         ticket: Ticket,
         /// What was committed, or why not.
         result: Result<Outcome, Refusal>,
+    },
+    /// Refuse new publishes to partitions whose leadership is about to move, and respond with [`Input::Paused`].
+    Pause {
+        /// The controller's request.
+        pause: Pause,
+        /// How long to wait for the publishes in flight.
+        wait_ms: u64,
+        /// When to accept publishes again if leadership has not moved.
+        lasts_ms: u64,
     },
     /// Something to log, count and show.
     Event(Event),

@@ -53,7 +53,7 @@ def start_and_lead(deployment: Deployment, broker: int, path: str) -> None:
     version = deployment.call("GET", "/openapi.json", broker=broker)["info"]["version"]
     assert run(path, "--version").endswith(version)
     assert deployment.retry("GET", "/admin/topics", broker=broker, headers={"Authorization": ""}).status_code == 401
-    # Leaderships would return to it only after a minute.
+    # Leaderships would return to it only after 30 s.
     for topic in ("http", "kafka", "delayed", "jobs", "large"):
         deployment.call("POST", f"/admin/topics/{topic}/elect", admin=True)
     report(f"broker {broker} runs the {'released' if path == RELEASED else 'current'} program")

@@ -3,6 +3,7 @@
 use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::delayed::Delayed;
 use crate::cluster::groups::GroupsHandle;
+use crate::cluster::handover::Gate;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::cluster::watermarks::Ends;
 use crate::metrics::{Metrics, PartitionLabel};
@@ -10,16 +11,15 @@ use crate::peer::endpoints::{Endpoint, Endpoints};
 use crate::peer::link::{LinkError, Links};
 use crate::store::{EventLog, Expired, Form, Kept, Store, StoreError};
 use pubsub_core::control::image::Image;
-use pubsub_core::control::{Command, Hard, Input, Outcome, Refusal, Status};
+use pubsub_core::control::{CatchUp, Command, Hard, Input, Outcome, Refusal, Status};
 use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
-use pubsub_core::limits::GROUPS_TOPIC;
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::link::{AppendRequest, Kind};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -88,13 +88,11 @@ pub(crate) struct Inner {
     pub(crate) started: Instant,
     /// The feature level that was asked for here.
     pub(crate) needs_level: AtomicU16,
-    /// Whether all replicas here have been in sync since the start, or could not be for long.
-    pub(crate) caught_up: AtomicBool,
+    /// `None` once all replicas here have been in sync since the start, or have stopped making progress.
+    pub(crate) catch_up: Mutex<Option<CatchUp>>,
+    pub(crate) gate: Gate,
 }
 
-/// How long after its start a broker calls itself not ready while its replicas catch up. One that can't (a damaged file) must
-/// be let in at last: others may need what it has.
-const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 /// How long it may take to prove that this broker leads.
 const PROOF: Duration = Duration::from_secs(1);
 
@@ -201,7 +199,9 @@ impl Broker {
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
         let (begun, records) = (Instant::now(), u64::from(batch.count()));
         let leader_epoch = self.view(partition).map(|view| view.borrow().leader_epoch).unwrap_or_default();
+        let in_flight = self.inner.gate.enter(partition, leader_epoch);
         let handed = match self.inner.delayed.refuses(partition, &batch) {
+            _ if in_flight.is_none() => Err(AppendError::NotLeader { leader: None }),
             true => Err(AppendError::TooManyDelayed),
             false if self.inner.store.storage_full() => Err(AppendError::StorageFull),
             false => self.inner.replicas.hand_over(partition, batch, acks, only_if, timeout).await,
@@ -212,6 +212,7 @@ impl Broker {
                 Ok(outcome) => outcome.await,
                 Err(error) => Err(error),
             };
+            drop(in_flight);
             let result = match result {
                 // A leader that was replaced and does not know it lacks what its successor took.
                 Err(AppendError::OutOfOrder { .. })
@@ -377,57 +378,6 @@ impl Broker {
     /// Returns what is held here of every partition.
     pub fn views(&self) -> BTreeMap<TopicPartition, ReplicaView> {
         self.inner.replicas.views()
-    }
-
-    /// Returns whether this broker can serve clients; if not, why.
-    ///
-    /// # Errors
-    /// A sentence for people: what is waited for.
-    pub fn ready(&self) -> Result<(), String> {
-        if self.inner.stopping.is_cancelled() {
-            return Err("the broker is stopping".to_owned());
-        }
-        let status = self.status();
-        if !status.registered {
-            return Err(match status.controller {
-                Some(controller) => {
-                    format!("waiting to be registered by the controller, broker {controller}")
-                }
-                None => "waiting for a controller: a majority of the voters (the brokers that elect the \
-                    controller) must be up"
-                    .to_owned(),
-            });
-        }
-        self.caught_up()?;
-        match status.awaits_vote {
-            true => Err("waiting to vote again: this broker has a new volume, so it cannot vote in \
-                controller elections until the controller restores its vote, in about 30 s"
-                .to_owned()),
-            false => Ok(()),
-        }
-    }
-
-    /// Returns whether the replicas here have been in sync once since the start: a rolling update must not take the next
-    /// broker away before that. Later a broker that falls behind serves on. Replicas that a full disk keeps from catching up are
-    /// not waited for, or a full cluster could not be restarted.
-    fn caught_up(&self) -> Result<(), String> {
-        let done = &self.inner.caught_up;
-        if done.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let (full, reserve) = (self.inner.store.storage_full(), self.inner.store.has_reserve());
-        if let (Some(image), true) = (self.image(), self.inner.started.elapsed() < CATCH_UP_MAX) {
-            let can_grow = |topic: &TopicName| !full || (reserve && topic.as_str() == GROUPS_TOPIC);
-            let mut behind = image.behind(self.inner.id).filter(|(topic, _)| can_grow(topic));
-            if let Some((topic, partition)) = behind.next() {
-                let more = behind.count();
-                return Err(format!(
-                    "catching up: not in sync yet in {topic}/{partition}, and {more} other partitions"
-                ));
-            }
-        }
-        done.store(!full, Ordering::Relaxed);
-        Ok(())
     }
 
     /// Returns whether the broker has begun to stop.

@@ -4,6 +4,7 @@
 //! are synced on that thread before anything that depends on them is sent (E2).
 
 use crate::cluster::event_log::{Line, News};
+use crate::cluster::handover::PauseRequest;
 use crate::peer::endpoints::Endpoints;
 use crate::peer::pieces;
 use crate::peer::rpc::{PeerAnswer, PeerClient, PeerError};
@@ -19,7 +20,7 @@ use pubsub_core::wire::internal::{Message, MessageBundle, PeerHeader};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +57,7 @@ pub(crate) struct ControlHandle {
     pub(crate) gossip: watch::Receiver<Vec<serde_json::Value>>,
     /// Number of the newest event kept by this process.
     pub(crate) events: watch::Receiver<u64>,
+    pub(crate) pauses: broadcast::Sender<PauseRequest>,
 }
 
 impl ControlHandle {
@@ -110,6 +112,7 @@ pub(crate) struct ControlTask {
     cluster: watch::Sender<Option<ClusterId>>,
     gossip: watch::Sender<Vec<serde_json::Value>>,
     events: watch::Sender<u64>,
+    pauses: broadcast::Sender<PauseRequest>,
     /// Of the present step.
     events_now: Vec<Event>,
     news: News,
@@ -156,6 +159,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         cluster: cluster_seen,
         gossip: gossip_seen,
         events: events_seen,
+        pauses: broadcast::Sender::new(MESSAGES_MAX),
     };
     let task = ControlTask {
         machine: parts.machine,
@@ -169,6 +173,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         cluster,
         gossip,
         events,
+        pauses: handle.pauses.clone(),
         events_now: Vec::new(),
         news: News::default(),
         gossip_due: parts.started,
@@ -288,6 +293,11 @@ impl ControlTask {
             Action::Event(event) => {
                 tracing::debug!(?event, "something happened");
                 self.events_now.push(event);
+            }
+            Action::Pause { pause, wait_ms, lasts_ms } => {
+                let [wait, lasts] = [wait_ms, lasts_ms].map(Duration::from_millis);
+                // Nobody listens while the process starts or ends. The controller expects loss.
+                let _ = self.pauses.send(PauseRequest { pause, wait, lasts });
             }
             Action::Stopped => {
                 if let Some(done) = self.stopping.take() {

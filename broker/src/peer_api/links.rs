@@ -213,7 +213,8 @@ async fn append(broker: &Broker, request: AppendRequest) -> Result<Appended, App
         images.mark_unchanged();
         let left = deadline.saturating_duration_since(Instant::now());
         let result = broker.append(partition, batch.clone(), acks, expected_offset, left).await;
-        if !matches!(result, Err(AppendError::NotLeader { .. })) {
+        // A broker that is stopping will not become the leader.
+        if !matches!(result, Err(AppendError::NotLeader { .. })) || broker.is_stopping() {
             return result;
         }
         let newer = tokio::time::timeout_at(deadline.min(begun + IMAGE_WAIT), images.changed()).await;

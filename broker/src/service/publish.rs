@@ -35,6 +35,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a leader that was replaced may still answer what was sent to it.
 const REPLACED_GRACE: Duration = Duration::from_millis(250);
 
+/// How much longer it may take while it is alive: after a planned handover it responds for certain, however busy it is.
+const HANDED_OVER_GRACE: Duration = Duration::from_secs(3);
+
 /// An append that waits for its acknowledgement.
 pub(crate) type Appending = BoxFuture<'static, Result<Appended, AppendError>>;
 
@@ -146,6 +149,7 @@ impl Append<'_> {
         let theirs = left.saturating_sub((left / 10).min(Duration::from_millis(100)));
         let theirs = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
         tokio::select! {
+            biased;
             answer = self.ask(leader, tp, batch, (left, theirs)) => answer,
             () = self.replaced(tp, leader) => {
                 let detail = format!("broker {leader} was replaced as leader before it responded; the records may or may not be stored");
@@ -183,6 +187,7 @@ impl Append<'_> {
         if self.service.image_where(self.deadline, moved).await.is_none() {
             std::future::pending::<()>().await;
         }
+        self.service.image_where(Instant::now() + HANDED_OVER_GRACE, |image| !image.is_alive(leader)).await;
         tokio::time::sleep(REPLACED_GRACE).await;
     }
 }

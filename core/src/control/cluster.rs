@@ -1,6 +1,7 @@
 //! Whole clusters of control machines over a perfect network in virtual time.
 #![allow(clippy::unwrap_used)]
 
+mod balance;
 mod faults;
 mod risks;
 mod scenarios;
@@ -9,7 +10,7 @@ use super::fixture::b;
 use super::image::{BrokerState, Image, ImageHash, TopicConfig};
 use super::{Action, Command, Control, ControlConfig, Event, Hard, Input, Outcome, Refusal, Ticket, fixture};
 use crate::Mono;
-use crate::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName};
+use crate::ids::{At, BrokerId, ControllerEpoch, RunId, StorageId, TopicId, TopicName, TopicPartition};
 use crate::rules::Rules;
 use crate::wire::internal::Message;
 use rand::RngExt;
@@ -46,6 +47,8 @@ struct Cluster {
     rules: Rules,
     /// Feature levels that programs started from now on read.
     versions: (u16, u16),
+    /// Partitions whose publishes in flight do not end when they are paused.
+    busy: BTreeSet<TopicPartition>,
 }
 
 /// What the network does to messages.
@@ -76,6 +79,7 @@ impl Cluster {
             holders: BTreeMap::new(),
             rules: Rules::default(),
             versions: super::VERSIONS,
+            busy: BTreeSet::new(),
         }
     }
 
@@ -162,6 +166,11 @@ impl Cluster {
                     self.replies.insert(ticket, result);
                 }
                 Action::Apply(image) => self.check_applied(id, image),
+                Action::Pause { mut pause, .. } => {
+                    pause.partitions.retain(|(partition, _)| !self.busy.contains(partition));
+                    self.sequence += 1;
+                    self.queue.insert((self.now + 1, self.sequence), (id, Input::Paused(pause)));
+                }
                 Action::Halt { .. } => return self.kill(id.0),
                 Action::Event(_) | Action::Stopped => {}
             }

@@ -1,6 +1,7 @@
 //! The controller at work: turns what it heard and was asked for into the next proposal.
 
 use super::draft::Draft;
+use super::handover::replaced_leader;
 use super::image::BrokerState;
 use super::machine::Control;
 use super::machine::too_new;
@@ -11,6 +12,10 @@ use crate::ids::{At, BrokerId, RunId, TopicId};
 use crate::rules::Weakening;
 use crate::wire::internal::Message;
 use std::collections::BTreeSet;
+
+/// How far a broker's metadata may lag behind a change that returns leadership to it. A healthy one lags by the few commits that
+/// are still on their way.
+const VERSIONS_BEHIND_MAX: u64 = 8;
 
 impl Control {
     /// Makes the next proposal of the controller, if there is anything to propose. Returns whether it was committed
@@ -34,8 +39,10 @@ impl Control {
         self.review_sessions(now, &mut draft, &mut events);
         self.admit_processes(now, &mut draft);
         self.change_isrs(&mut draft);
-        let replies = self.run_commands(&mut draft);
+        let replies = self.run_commands(now, &mut draft);
         self.reconcile(now, &mut draft);
+        self.return_leaders(now, &mut draft);
+        self.request_pauses(now);
         if draft.is_empty() && replies.is_empty() {
             return self.forget_deleted(now);
         }
@@ -78,6 +85,9 @@ impl Control {
             }
             if !session.storage_ok {
                 broken.insert(*id);
+            }
+            if fenced || session.stopping || !session.storage_ok || !session.alive(now, &self.timing) {
+                session.unfit_at = now;
             }
         }
         self.refuse(outdated);
@@ -167,23 +177,36 @@ impl Control {
         }
     }
 
-    fn run_commands(&mut self, draft: &mut Draft) -> Vec<(Ticket, TopicId, bool)> {
+    fn run_commands(&mut self, now: Mono, draft: &mut Draft) -> Vec<(Ticket, TopicId, bool)> {
         let Role::Leading(leading) = &mut self.election.role else { return Vec::new() };
-        let (mut replies, mut load) = (Vec::new(), None);
-        for (ticket, command) in std::mem::take(&mut leading.commands) {
-            match policy::command_after(draft.image(), &command, &mut load) {
-                Ok(change) => {
-                    // Even "nothing to do" is answered by a commit: an unnoticed successor may have undone it.
-                    replies.push((ticket, change.topic, !change.ops.is_empty()));
-                    draft.extend(change.ops);
+        let (mut replies, mut refusals, mut load) = (Vec::new(), Vec::new(), None);
+        while let Some((ticket, command)) = leading.commands.pop_front() {
+            let change = match policy::command_after(draft.image(), &command, &mut load) {
+                Ok(change) => change,
+                Err(refusal) => {
+                    refusals.push(Action::Reply { ticket, result: Err(refusal) });
+                    continue;
                 }
-                Err(refusal) => self.act(Action::Reply { ticket, result: Err(refusal) }),
+            };
+            let count = change.ops.len();
+            let ops = leading.handovers.due(now, &self.timing, draft.image(), change.ops);
+            if ops.len() < count {
+                // A request is committed whole and in its turn, so it waits for all its leaders, and later ones wait for it.
+                leading.commands.push_front((ticket, command));
+                break;
             }
+            for (partition, _, _) in ops.iter().filter_map(|op| replaced_leader(draft.image(), op)) {
+                leading.balance.hold(now, &self.timing, partition);
+            }
+            // Even "nothing to do" is answered by a commit: an unnoticed successor may have undone it.
+            replies.push((ticket, change.topic, count > 0));
+            draft.extend(ops);
         }
+        refusals.into_iter().for_each(|refusal| self.act(refusal));
         replies
     }
 
-    /// Mends what nobody asked for: leaders for leaderless partitions, the internal topic, lost votes, balance.
+    /// Mends what nobody asked for: leaders for leaderless partitions, the internal topic, lost votes.
     fn reconcile(&mut self, now: Mono, draft: &mut Draft) {
         let Role::Leading(leading) = &mut self.election.role else { return };
         let timing = &self.timing;
@@ -198,9 +221,9 @@ impl Control {
         let lost: BTreeSet<_> = lost.map(|(id, _)| *id).collect();
         draft.extend(elect::by_setting(draft.image(), &lost));
         let ops = moves::finish(draft.image(), &avoid, self.config.rules);
-        draft.extend(ops);
+        draft.extend(leading.handovers.due(now, timing, draft.image(), ops));
         let ops = drain::step(draft.image(), self.config.rules);
-        draft.extend(ops);
+        draft.extend(leading.handovers.due(now, timing, draft.image(), ops));
 
         let newest = leading.current.at;
         let since = |wait: Mono| {
@@ -212,16 +235,20 @@ impl Control {
         };
         let founders = self.genesis.as_deref().unwrap_or_default();
         let op = voters::restore(draft.image(), self.me, &since(timing.replace), founders);
-        let stable: BTreeSet<_> = since(timing.balance).difference(&avoid).copied().collect();
         draft.extend(op.into_iter().collect());
         let needed = leading.sessions.values().map(|session| session.needs_level).max().unwrap_or_default();
         let levels = (self.config.versions.1, needed.max(self.needs_level));
         let op = voters::raise_level(draft.image(), &since(timing.raise), &since(0), levels);
         draft.extend(op.into_iter().collect());
-        if now >= leading.next_balance {
-            leading.next_balance = now + timing.balance;
-            let ops = policy::prefer(draft.image(), &stable);
-            draft.extend(ops);
-        }
+    }
+
+    fn return_leaders(&mut self, now: Mono, draft: &mut Draft) {
+        let Role::Leading(leading) = &mut self.election.role else { return };
+        let timing = &self.timing;
+        let stable = leading.sessions.iter().filter(|(_, session)| now >= session.unfit_at + timing.stable);
+        // A broker that lags behind the metadata would learn late that it leads.
+        let current = |session: &Session| session.applied.version + VERSIONS_BEHIND_MAX >= draft.at().version;
+        let stable = stable.filter(|(_, session)| current(session)).map(|(id, _)| *id).collect();
+        draft.extend(leading.balance.step(now, timing, draft.image(), &stable, &mut leading.handovers));
     }
 }

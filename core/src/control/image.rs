@@ -461,13 +461,13 @@ impl Image {
 
     /// Returns the partitions in which a broker is to be in sync and is not. Those without a live leader are left out, as it
     /// can't be in sync with nobody, and so are those that move here: others hold them meanwhile.
-    pub fn behind(&self, id: BrokerId) -> impl Iterator<Item = (&TopicName, u32)> {
+    pub fn behind(&self, id: BrokerId) -> impl Iterator<Item = (&TopicName, TopicPartition)> {
         let behind = move |entry: &PartitionEntry| {
             let mine = entry.replicas.contains(&id) && !entry.adding.contains(&id);
             mine && !entry.isr.contains(&id) && entry.leader.is_some_and(|leader| self.is_alive(leader))
         };
         let found = self.partitions().filter(move |(_, _, entry)| behind(entry));
-        found.map(|(partition, topic, _)| (&topic.name, partition.partition))
+        found.map(|(partition, topic, _)| (&topic.name, partition))
     }
 
     /// Returns whether a broker leads any partition.
@@ -534,7 +534,7 @@ mod tests {
             let mut entry = PartitionEntry { isr: vec![BrokerId(1)], ..whole.clone() };
             change(&mut entry);
             let image = image.apply(&[Op::SetPartition { partition, entry }], at(1, 10)).unwrap();
-            image.behind(two).map(|(name, partition)| format!("{name}/{partition}")).collect::<Vec<_>>()
+            image.behind(two).map(|(name, at)| format!("{name}/{}", at.partition)).collect::<Vec<_>>()
         };
         assert_eq!(with(&|_| ()), ["a/0"]);
         assert!(with(&|entry| entry.isr.push(two)).is_empty());

@@ -154,6 +154,7 @@ impl Control {
             Input::AlterIsr(request) => self.route_alter_isr(now, request),
             Input::Need { level } => self.need_level(level),
             Input::Storage { healthy } => self.storage_changed(now, healthy),
+            Input::Paused(pause) => self.paused(pause),
             Input::Stop => self.stop_requested(now),
         }
         let mut commits = 0;
@@ -401,6 +402,8 @@ impl Control {
                     self.queue_alter_isr(request);
                 }
             }
+            Message::Pause(pause) => self.on_pause(pause),
+            Message::Paused(pause) => self.on_paused(&pause),
             Message::Gossip(message) => {
                 if let Some(answer) = self.gossip.receive(now, message) {
                     self.send(from, Message::Gossip(answer));

@@ -13,9 +13,6 @@ use crate::rules::{Rules, Weakening};
 use crate::wire::internal::{AlterIsr, Registration};
 use std::collections::BTreeSet;
 
-/// Leaderships moved back in one commit: each move interrupts its partition's writers for a moment.
-const LEADERS_MOVED_MAX: usize = 10;
-
 /// Returns what an admin request comes to. `load` is what brokers carry on this image, if that was counted already; it is
 /// kept up to date where that is cheap, so that a thousand new topics don't count all partitions a thousand times.
 pub(crate) fn command_after(
@@ -222,22 +219,6 @@ pub(crate) fn reconcile(image: &Image, avoid: &BTreeSet<BrokerId>, settled: bool
     if ops.is_empty() { internal_topics(image, settled) } else { ops }
 }
 
-/// Returns operations that move some leaderships back to the replicas that were meant to lead, so that restarts one
-/// after the other don't leave everything on one broker. `stable` brokers have been back for a while.
-pub(crate) fn prefer(image: &Image, stable: &BTreeSet<BrokerId>) -> Vec<Op> {
-    let away = image.partitions().filter_map(|(partition, _, entry)| {
-        let preferred = *entry.replicas.first()?;
-        let fit = stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);
-        if !fit || entry.leader.is_none() || entry.leader == Some(preferred) {
-            return None;
-        }
-        let mut next = entry.clone();
-        lead(&mut next, Some(preferred));
-        changed(partition, entry, next)
-    });
-    away.take(LEADERS_MOVED_MAX).collect()
-}
-
 /// Returns what one admin request comes to.
 #[cfg(test)]
 pub(crate) fn command(image: &Image, command: &Command) -> Result<Change, Refusal> {
@@ -390,18 +371,6 @@ mod tests {
         assert_eq!(alter_isr(&image, &wish(&image, &[1, 2, 3]), Rules::default()), None);
         let image = done(&image, &[unfence(&image, b(3)).unwrap()]);
         assert!(alter_isr(&image, &wish(&image, &[1, 2, 3]), Rules::default()).is_some());
-    }
-
-    #[test]
-    fn leaderships_return_to_the_preferred_replica_once_it_is_in_sync_and_stable() {
-        let image = with_topic(2, 1, &[1, 2]);
-        let image = done(&image, &fence(&image, &ids(&[1]), Rules::default()));
-        let image = done(&image, &[unfence(&image, b(1)).unwrap()]);
-        assert_eq!(prefer(&image, &ids(&[1, 2])), vec![], "1 is not in sync");
-        let image = done(&image, &[alter_isr(&image, &wish(&image, &[1, 2]), Rules::default()).unwrap()]);
-        assert_eq!(prefer(&image, &ids(&[2])), vec![], "1 has not been back for long");
-        let image = done(&image, &prefer(&image, &ids(&[1, 2])));
-        assert_eq!(only(&image).1.leader, Some(b(1)));
     }
 
     fn create(

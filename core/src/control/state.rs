@@ -1,5 +1,7 @@
 //! What a control machine knows: its role, a candidacy, a term as controller, the sessions of brokers.
 
+use super::balance::Balance;
+use super::handover::Handovers;
 use super::image::{Image, ImageHash, Op};
 use super::timing::Timing;
 use super::{Command, Event, Ticket};
@@ -127,8 +129,8 @@ pub(super) struct Leading {
     pub(super) next_handover: Mono,
     /// The image changed, or time passed, since it was last looked over.
     pub(super) review: bool,
-    /// When leaderships are moved back next.
-    pub(super) next_balance: Mono,
+    pub(super) balance: Balance,
+    pub(super) handovers: Handovers,
     /// When this epoch began here.
     pub(super) since: Mono,
     /// When tombstones are looked through next, and what every broker had obeyed the last time.
@@ -178,7 +180,8 @@ impl Leading {
             next_heartbeat: now,
             next_handover: now,
             review: true,
-            next_balance: now,
+            balance: Balance::default(),
+            handovers: Handovers::default(),
             since: now,
             next_forget: now,
             obeyed: None,
@@ -213,6 +216,8 @@ pub(super) struct Session {
     pub(super) admitted: Mono,
     /// Since when it answers without a gap.
     pub(super) since: Mono,
+    /// When it was last seen fenced, stopping or unable to write.
+    pub(super) unfit_at: Mono,
     /// The newest image sent to it, and when.
     pub(super) sent: Option<(At, Mono)>,
 }
@@ -233,6 +238,7 @@ impl Session {
             must_apply: At::default(),
             admitted: 0,
             since: now,
+            unfit_at: now,
             sent: None,
         }
     }

@@ -47,8 +47,20 @@ pub(crate) struct Timing {
     pub(crate) raise: Mono,
     /// A higher voter must have been back for so long before a controller that yields hands over to it.
     pub(crate) preempt: Mono,
-    /// Between two rounds of moving leaderships back, and how long a broker must be back for that.
+    /// How long a broker must have been active with working storage before leadership returns to it.
+    pub(crate) stable: Mono,
+    /// Between two groups of partitions whose leadership returns.
     pub(crate) balance: Mono,
+    /// Leadership does not return for so long after an attempt to return it, or after an administrator moved it.
+    pub(crate) hold: Mono,
+    /// A paused leader waits so long for its publishes in flight.
+    pub(crate) pause_idle: Mono,
+    /// The controller waits so long for a paused leader; more than `pause_idle`.
+    pub(crate) pause_response: Mono,
+    /// A pause expires after so long; more than `pause_response`, by the time that a commit may take.
+    pub(crate) pause: Mono,
+    /// Between two checks for tombstones that can be dropped.
+    pub(crate) tombstones: Mono,
     /// Silence after which a broker is not waited for any more, where that costs records and a topic says so.
     pub(crate) abandon: Mono,
     /// Voters that have not registered so long after an election are not waited for any more.
@@ -81,7 +93,13 @@ impl Timing {
             vote: 600_000 * scale,
             raise: 600_000 * scale,
             preempt: 30_000 * scale,
-            balance: 60_000 * scale,
+            stable: 30_000 * scale,
+            balance: 1_000 * scale,
+            hold: 60_000 * scale,
+            pause_idle: 2_000 * scale,
+            pause_response: 3_000 * scale,
+            pause: 5_000 * scale,
+            tombstones: 60_000 * scale,
             abandon: 15_000 * scale,
             settle: 5_000 * scale,
         }

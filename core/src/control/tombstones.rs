@@ -24,7 +24,7 @@ impl Control {
         if image.tombstones.len() <= KEPT || now < leading.next_forget {
             return false;
         }
-        leading.next_forget = now + self.timing.balance;
+        leading.next_forget = now + self.timing.tombstones;
         let applied = leading.sessions.iter().map(|(id, session)| (*id, session.applied)).collect();
         let obeyed = obeyed_by_all(image, &applied);
         let Some(before) = std::mem::replace(&mut leading.obeyed, obeyed) else { return false };

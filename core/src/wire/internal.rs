@@ -259,6 +259,10 @@ pub enum Message {
     },
     /// Partition leader to controller: change the in-sync replicas.
     AlterIsr(AlterIsr),
+    /// Controller to partition leader: refuse new publishes, because leadership is about to move.
+    Pause(Pause),
+    /// Partition leader to controller: these partitions of the request have no publish in flight.
+    Paused(Pause),
     /// Anti-entropy of hints; see [`crate::control::gossip`].
     Gossip(crate::control::gossip::GossipMessage),
 }
@@ -273,6 +277,19 @@ impl Message {
                 | Self::Grant { image: Some(_), .. }
         )
     }
+}
+
+/// The controller's request to pause partitions, or the response to it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// The controller.
+    pub controller: BrokerId,
+    /// The controller's epoch.
+    pub epoch: ControllerEpoch,
+    /// Identifies the request within that epoch.
+    pub sequence: u64,
+    /// The partitions, each with the leader epoch that is to end.
+    pub partitions: Vec<(TopicPartition, LeaderEpoch)>,
 }
 
 /// What a broker process says of itself to be admitted.

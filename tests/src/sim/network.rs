@@ -210,6 +210,8 @@ pub fn kind(body: &Body) -> &'static str {
             Message::Register(_) => "register",
             Message::AlterIsr(_) => "alter-isr",
             Message::RegisterRefused { .. } => "register-refused",
+            Message::Pause(_) => "pause",
+            Message::Paused(_) => "paused",
             Message::Gossip(_) => "gossip",
         },
     }

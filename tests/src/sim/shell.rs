@@ -69,6 +69,12 @@ impl World {
             }
             control::Action::Reply { ticket, result } => self.answered(ticket, result),
             control::Action::Event(event) => self.observe(id, serial, &event),
+            control::Action::Pause { pause, .. } => {
+                // Publishes continue, because safety must not depend on a pause.
+                let input = Box::new(control::Input::Paused(pause));
+                self.schedule_inner(id, Happening::Control { process: serial, input });
+                Ok(())
+            }
             control::Action::Stopped | control::Action::Halt { .. } => {
                 self.kill(id);
                 Ok(())

@@ -20,6 +20,7 @@ mod discovery;
 mod faults;
 mod groups;
 mod lag;
+mod leaders;
 mod memory;
 mod newest;
 mod origins;

@@ -1,0 +1,58 @@
+//! Whether a broker is ready for clients, and for a rolling update to continue.
+
+use crate::cluster::broker::Broker;
+use pubsub_core::ids::TopicName;
+use pubsub_core::limits::GROUPS_TOPIC;
+
+impl Broker {
+    /// Returns whether this broker can serve clients; if not, why.
+    ///
+    /// # Errors
+    /// A sentence for people: what is waited for.
+    pub fn ready(&self) -> Result<(), String> {
+        if self.inner.stopping.is_cancelled() {
+            return Err("the broker is stopping".to_owned());
+        }
+        let status = self.status();
+        if !status.registered {
+            return Err(match status.controller {
+                Some(controller) => {
+                    format!("waiting to be registered by the controller, broker {controller}")
+                }
+                None => "waiting for a controller: a majority of the voters (the brokers that elect the \
+                    controller) must be up"
+                    .to_owned(),
+            });
+        }
+        self.caught_up()?;
+        match status.awaits_vote {
+            true => Err("waiting to vote again: this broker has a new volume, so it cannot vote in \
+                controller elections until the controller restores its vote, in about 30 s"
+                .to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether the replicas here have been in sync once since the start: a rolling update must not take the next
+    /// broker away before that. Later a broker that falls behind serves on. Replicas that a full disk keeps from catching up are
+    /// not waited for, or a full cluster could not be restarted.
+    fn caught_up(&self) -> Result<(), String> {
+        let mut state = self.inner.catch_up.lock().expect("no holder of this lock panics");
+        let (Some(catch_up), Some(image)) = (state.as_mut(), self.image()) else { return Ok(()) };
+        let (full, reserve) = (self.inner.store.storage_full(), self.inner.store.has_reserve());
+        let can_grow = |topic: &TopicName| !full || (reserve && topic.as_str() == GROUPS_TOPIC);
+        let behind: Vec<_> = image.behind(self.inner.id).filter(|(topic, _)| can_grow(topic)).collect();
+        let log_ends = behind.iter().map(|(_, at)| (*at, self.last_end(*at).unwrap_or_default())).collect();
+        let now = u64::try_from(self.inner.started.elapsed().as_millis()).expect("milliseconds fit 64 bits");
+        if let (true, [(topic, at), more @ ..]) = (catch_up.waits(now, log_ends), &behind[..]) {
+            let (partition, more) = (at.partition, more.len());
+            return Err(format!(
+                "catching up: not in sync yet in {topic}/{partition}, and {more} other partitions"
+            ));
+        }
+        if !full {
+            *state = None;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,86 @@
+//! Returning leadership to preferred replicas, so that restarts do not leave one broker leading everything.
+//!
+//! Partitions return in groups, one group at a time. A return is optional, so it is postponed if it could fail a publish.
+
+use super::change::{changed, lead, size};
+use super::handover::{Handovers, Readiness};
+use super::image::{Image, Op};
+use super::timing::Timing;
+use crate::Mono;
+use crate::ids::{BrokerId, TopicPartition};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Partitions in one group. It bounds the size of a metadata change, and how many partitions are paused at once.
+pub(super) const GROUP_MAX: usize = 100;
+
+/// The controller's progress in returning leadership.
+#[derive(Debug, Default)]
+pub(super) struct Balance {
+    /// The partitions of the current group that still wait for their leaders.
+    group: Vec<TopicPartition>,
+    next_group: Mono,
+    /// Partitions that are left alone, and until when.
+    held: BTreeMap<TopicPartition, Mono>,
+}
+
+impl Balance {
+    /// Returns the operations that are due. `stable` brokers have been healthy for long enough to lead again.
+    pub(super) fn step(
+        &mut self,
+        now: Mono,
+        timing: &Timing,
+        image: &Image,
+        stable: &BTreeSet<BrokerId>,
+        handovers: &mut Handovers,
+    ) -> Vec<Op> {
+        if self.group.is_empty() {
+            if now < self.next_group {
+                return Vec::new();
+            }
+            self.begin_group(now, timing, image, stable);
+        }
+        self.next_group = now + timing.balance;
+        let mut ops = Vec::new();
+        for partition in std::mem::take(&mut self.group) {
+            let Some(op) = to_preferred(image, partition, stable) else { continue };
+            match handovers.prepare(now, timing, image, &op) {
+                Readiness::Ready => ops.push(op),
+                Readiness::Waiting => self.group.push(partition),
+                Readiness::TimedOut => {}
+            }
+        }
+        ops
+    }
+
+    /// Leaves a partition with its leader for a while, because an administrator chose that leader.
+    pub(super) fn hold(&mut self, now: Mono, timing: &Timing, partition: TopicPartition) {
+        self.held.insert(partition, now + timing.hold);
+        self.group.retain(|other| *other != partition);
+    }
+
+    fn begin_group(&mut self, now: Mono, timing: &Timing, image: &Image, stable: &BTreeSet<BrokerId>) {
+        self.held.retain(|_, until| now < *until);
+        let away = image.partitions().filter(|(_, _, entry)| entry.leader.as_ref() != entry.replicas.first());
+        let due = away.map(|(partition, _, _)| partition).filter(|partition| {
+            !self.held.contains_key(partition) && to_preferred(image, *partition, stable).is_some()
+        });
+        self.group = due.take(GROUP_MAX).collect();
+        // A partition that cannot be handed over must neither be paused again and again, nor keep others out of the groups.
+        self.held.extend(self.group.iter().map(|partition| (*partition, now + timing.hold)));
+    }
+}
+
+/// Returns the operation that makes the preferred replica the leader, if it is fit to lead and does not lead yet.
+fn to_preferred(image: &Image, partition: TopicPartition, stable: &BTreeSet<BrokerId>) -> Option<Op> {
+    let (entry, topic) = (image.partition(partition)?, image.topics.get(&partition.topic)?);
+    let preferred = *entry.replicas.first()?;
+    let fit = stable.contains(&preferred) && image.is_active(preferred) && entry.isr.contains(&preferred);
+    // With too few live replicas, the publishes in flight cannot be committed.
+    let commits = image.count_alive(&entry.isr) >= size(entry.floor(&topic.config));
+    if !fit || !commits || entry.leader? == preferred {
+        return None;
+    }
+    let mut next = entry.clone();
+    lead(&mut next, Some(preferred));
+    changed(partition, entry, next)
+}
