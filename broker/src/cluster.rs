@@ -5,6 +5,7 @@ pub(crate) mod control;
 pub(crate) mod delayed;
 pub(crate) mod discovery;
 mod event_log;
+pub(crate) mod gate;
 pub(crate) mod groups;
 pub(crate) mod handover;
 pub(crate) mod leave;

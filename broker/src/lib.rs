@@ -26,7 +26,7 @@ use cluster::groups::Grave;
 use cluster::leave::Leave;
 use cluster::replicas::{ReplicasHandle, ReplicasParts, ReplicasTask};
 use cluster::watermarks::Ends;
-use cluster::{control, delayed, discovery, groups, handover, replicas};
+use cluster::{control, delayed, discovery, gate, groups, handover, replicas};
 use config::{Args, Config};
 use kafka::Kafka;
 use net::tls::{Certificate, Encryption};
@@ -386,7 +386,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             started: shared.started,
             needs_level: AtomicU16::new(0),
             catch_up: Mutex::new(Some(CatchUp::default())),
-            gate: handover::Gate::default(),
+            gate: gate::Gate::default(),
         }),
     };
     let leave = shared.leave(&control, &stopping);

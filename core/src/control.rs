@@ -22,6 +22,7 @@ pub mod image;
 pub mod leave;
 mod machine;
 mod moves;
+mod pause;
 mod placement;
 mod policy;
 mod register;

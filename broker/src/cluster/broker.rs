@@ -2,8 +2,8 @@
 
 use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::delayed::Delayed;
+use crate::cluster::gate::Gate;
 use crate::cluster::groups::GroupsHandle;
-use crate::cluster::handover::Gate;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::cluster::watermarks::Ends;
 use crate::metrics::{Metrics, PartitionLabel};

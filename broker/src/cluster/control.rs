@@ -4,7 +4,7 @@
 //! are synced on that thread before anything that depends on them is sent (E2).
 
 use crate::cluster::event_log::{Line, News};
-use crate::cluster::handover::PauseRequest;
+use crate::cluster::gate::PauseRequest;
 use crate::peer::endpoints::Endpoints;
 use crate::peer::pieces;
 use crate::peer::rpc::{PeerAnswer, PeerClient, PeerError};

@@ -3,24 +3,23 @@
 //! A leader that is replaced cannot tell its waiting publishers whether their records are stored. After a pause there are
 //! none. Pauses are not persisted and no safety rule depends on them: a lost message costs only time.
 
-use super::Action;
 use super::image::{Image, Op};
-use super::machine::Control;
-use super::state::Role;
 use super::timing::Timing;
 use crate::Mono;
 use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
-use crate::wire::internal::{Message, Pause};
+use crate::wire::internal::Pause;
 use std::collections::BTreeMap;
 
 /// Brokers that support this feature level understand PAUSE. Older ones would drop the messages that are sent with it.
 const PAUSE_LEVEL: u16 = 8;
 
+type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
+
 /// The pauses that the controller has requested.
 #[derive(Debug, Default)]
 pub(super) struct Handovers {
     requested: BTreeMap<TopicPartition, Requested>,
-    unsent: BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>,
+    unsent: ByLeader,
 }
 
 #[derive(Debug)]
@@ -74,6 +73,23 @@ impl Handovers {
         ops.retain(|op| self.prepare(now, timing, image, op) != Readiness::Waiting);
         ops
     }
+
+    /// Returns the new requests by leader, and forgets those whose pauses have expired.
+    pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
+        // One that is still needed is not repeated, or a change of several partitions might always wait for one of them.
+        self.requested.retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
+        std::mem::take(&mut self.unsent)
+    }
+
+    /// Takes a leader's response.
+    pub(super) fn paused(&mut self, pause: &Pause) {
+        for (partition, leader_epoch) in &pause.partitions {
+            if let Some(requested) = self.requested.get_mut(partition) {
+                // The response to an earlier request is about a pause that may have ended.
+                requested.idle |= (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
+            }
+        }
+    }
 }
 
 /// Returns the partition whose leader `op` replaces, with that leader and its epoch.
@@ -82,53 +98,4 @@ pub(super) fn replaced_leader(image: &Image, op: &Op) -> Option<(TopicPartition,
     let entry = image.partition(*partition)?;
     let leader = entry.leader.filter(|leader| next.leader != Some(*leader))?;
     Some((*partition, leader, entry.leader_epoch))
-}
-
-impl Control {
-    /// Sends the new requests, and forgets those whose pauses have expired.
-    pub(super) fn request_pauses(&mut self, now: Mono) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        // One that is still needed is not repeated, or a change of several partitions might always wait for one of them.
-        let kept =
-            |requested: &Requested| now < requested.at + self.timing.pause || requested.needed_at == now;
-        leading.handovers.requested.retain(|_, requested| kept(requested));
-        let epoch = leading.epoch;
-        for (leader, partitions) in std::mem::take(&mut leading.handovers.unsent) {
-            let pause = Pause { controller: self.me, epoch, sequence: now, partitions };
-            if leader == self.me {
-                self.on_pause(pause);
-            } else {
-                self.send(leader, Message::Pause(pause));
-            }
-        }
-    }
-
-    pub(super) fn on_pause(&mut self, pause: Pause) {
-        if pause.epoch >= self.hard.epoch {
-            self.act(Action::Pause { pause, wait_ms: self.timing.pause_idle, lasts_ms: self.timing.pause });
-        }
-    }
-
-    /// Reports to the controller which of the paused partitions are idle.
-    pub(super) fn paused(&mut self, pause: Pause) {
-        if pause.controller == self.me {
-            self.on_paused(&pause);
-        } else {
-            self.send(pause.controller, Message::Paused(pause));
-        }
-    }
-
-    pub(super) fn on_paused(&mut self, pause: &Pause) {
-        let Role::Leading(leading) = &mut self.election.role else { return };
-        if pause.epoch != leading.epoch {
-            return;
-        }
-        for (partition, leader_epoch) in &pause.partitions {
-            if let Some(requested) = leading.handovers.requested.get_mut(partition) {
-                // The response to an earlier request is about a pause that may have ended.
-                requested.idle |= (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
-            }
-        }
-        leading.review = true;
-    }
 }

@@ -1,0 +1,46 @@
+//! The messages of a [planned handover](super::handover): PAUSE from the controller to a leader, and its response.
+
+use super::Action;
+use super::machine::Control;
+use super::state::Role;
+use crate::Mono;
+use crate::wire::internal::{Message, Pause};
+
+impl Control {
+    /// Sends the requests that the last review made.
+    pub(super) fn request_pauses(&mut self, now: Mono) {
+        let Role::Leading(leading) = &mut self.election.role else { return };
+        let epoch = leading.epoch;
+        for (leader, partitions) in leading.handovers.take_unsent(now, &self.timing) {
+            let pause = Pause { controller: self.me, epoch, sequence: now, partitions };
+            if leader == self.me {
+                self.on_pause(pause);
+            } else {
+                self.send(leader, Message::Pause(pause));
+            }
+        }
+    }
+
+    pub(super) fn on_pause(&mut self, pause: Pause) {
+        if pause.epoch >= self.hard.epoch {
+            self.act(Action::Pause { pause, wait_ms: self.timing.pause_idle, lasts_ms: self.timing.pause });
+        }
+    }
+
+    /// Reports to the controller which of the paused partitions are idle.
+    pub(super) fn paused(&mut self, pause: Pause) {
+        if pause.controller == self.me {
+            self.on_paused(&pause);
+        } else {
+            self.send(pause.controller, Message::Paused(pause));
+        }
+    }
+
+    pub(super) fn on_paused(&mut self, pause: &Pause) {
+        let Role::Leading(leading) = &mut self.election.role else { return };
+        if pause.epoch == leading.epoch {
+            leading.handovers.paused(pause);
+            leading.review = true;
+        }
+    }
+}
