@@ -1,0 +1,71 @@
+//! Pausing partitions before their leadership moves, so that no publish is in flight when it does.
+//!
+//! A paused partition refuses publishes as if it had moved already. That refusal is definite, so it is retried.
+
+use crate::cluster::broker::Broker;
+use crate::cluster::control::ToControl;
+use crate::cluster::gate::{PauseRequest, Term};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use pubsub_core::control::Input;
+use pubsub_core::ids::Offset;
+use pubsub_core::partition::Role;
+use pubsub_core::wire::internal::Pause;
+use std::time::Duration;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// Time between two checks of paused partitions. Polling keeps notifications off the path of every publish.
+const CHECK_EVERY: Duration = Duration::from_millis(2);
+
+/// Serves the controller's requests until cancelled.
+pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
+    let mut requests = broker.inner.control.pauses.subscribe();
+    let mut serving = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            () = cancel.cancelled() => return Ok(()),
+            // An error means that requests were dropped. The controller expects loss.
+            request = requests.recv() => serving.extend(request.ok().map(|request| serve(&broker, request))),
+            Some(()) = serving.next() => {}
+        }
+    }
+}
+
+async fn serve(broker: &Broker, PauseRequest { pause: request, wait, lasts }: PauseRequest) {
+    let partitions = pause(broker, &request.partitions, wait, lasts).await;
+    let input = Input::Paused(Pause { partitions, ..request });
+    // The control task ends only with the process.
+    let _ = broker.inner.control.inbox.send(ToControl::Input(input)).await;
+}
+
+/// Pauses every partition that this broker leads. Returns whether all of them became idle within `wait`.
+pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) -> bool {
+    let led = broker.views().into_iter().filter(|(_, view)| view.role == Role::Leader);
+    let terms: Vec<Term> = led.map(|(partition, view)| (partition, view.leader_epoch)).collect();
+    pause(broker, &terms, wait, lasts).await.len() == terms.len()
+}
+
+/// Pauses partitions, and returns those whose accepted records were all committed within `wait`.
+async fn pause(broker: &Broker, terms: &[Term], wait: Duration, lasts: Duration) -> Vec<Term> {
+    let (gate, deadline) = (&broker.inner.gate, Instant::now() + wait);
+    gate.pause(terms, lasts);
+    let mut busy: Vec<(Term, Option<Offset>)> = terms.iter().map(|term| (*term, None)).collect();
+    let mut idle = Vec::new();
+    loop {
+        let done = busy.extract_if(.., |((partition, _), log_end)| {
+            let Some(view) = broker.view(*partition).filter(|_| gate.is_idle(*partition)) else {
+                return false;
+            };
+            let view = view.borrow();
+            // Records with `acks=leader` or `acks=none` are acknowledged before the next leader has them. The log end is
+            // read once, because the broker's own appends to internal topics are not paused.
+            view.role != Role::Leader || view.high_watermark >= *log_end.get_or_insert(view.log_end)
+        });
+        idle.extend(done.map(|(term, _)| term));
+        if busy.is_empty() || Instant::now() >= deadline {
+            return idle;
+        }
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}

@@ -1,0 +1,101 @@
+//! Planned changes of a partition's leader: the leader stops accepting publishes and commits those in flight first.
+//!
+//! A leader that is replaced cannot tell its waiting publishers whether their records are stored. After a pause there are
+//! none. Pauses are not persisted and no safety rule depends on them: a lost message costs only time.
+
+use super::image::{Image, Op};
+use super::timing::Timing;
+use crate::Mono;
+use crate::ids::{BrokerId, LeaderEpoch, TopicPartition};
+use crate::wire::internal::Pause;
+use std::collections::BTreeMap;
+
+/// Brokers that support this feature level understand PAUSE. Older ones would drop the messages that are sent with it.
+const PAUSE_LEVEL: u16 = 8;
+
+type ByLeader = BTreeMap<BrokerId, Vec<(TopicPartition, LeaderEpoch)>>;
+
+/// The pauses that the controller has requested.
+#[derive(Debug, Default)]
+pub(super) struct Handovers {
+    requested: BTreeMap<TopicPartition, Requested>,
+    unsent: ByLeader,
+}
+
+#[derive(Debug)]
+struct Requested {
+    leader_epoch: LeaderEpoch,
+    at: Mono,
+    /// When a change last depended on it.
+    needed_at: Mono,
+    /// The leader has reported that no publish is in flight.
+    idle: bool,
+}
+
+/// Whether an operation may be proposed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Readiness {
+    /// It interrupts no publish, or nothing can be done to prevent that.
+    Ready,
+    /// The leader has not responded yet.
+    Waiting,
+    /// The leader did not commit its publishes in time.
+    TimedOut,
+}
+
+impl Handovers {
+    /// Returns whether `op` may be proposed. If it replaces a live leader, the first call requests a pause.
+    pub(super) fn prepare(&mut self, now: Mono, timing: &Timing, image: &Image, op: &Op) -> Readiness {
+        let Some((partition, leader, leader_epoch)) = replaced_leader(image, op) else {
+            return Readiness::Ready;
+        };
+        let pauses = image.brokers.get(&leader).is_some_and(|broker| broker.versions.1 >= PAUSE_LEVEL);
+        if !pauses || !image.is_alive(leader) {
+            return Readiness::Ready;
+        }
+        let known = self.requested.get_mut(&partition).filter(|known| known.leader_epoch == leader_epoch);
+        let Some(requested) = known else {
+            self.requested
+                .insert(partition, Requested { leader_epoch, at: now, needed_at: now, idle: false });
+            self.unsent.entry(leader).or_default().push((partition, leader_epoch));
+            return Readiness::Waiting;
+        };
+        requested.needed_at = now;
+        match requested.idle {
+            _ if now >= requested.at + timing.pause_response => Readiness::TimedOut,
+            true => Readiness::Ready,
+            false => Readiness::Waiting,
+        }
+    }
+
+    /// Returns those of `ops` that need not wait. For changes that an administrator asked for, which a stuck leader must not block.
+    pub(super) fn due(&mut self, now: Mono, timing: &Timing, image: &Image, mut ops: Vec<Op>) -> Vec<Op> {
+        ops.retain(|op| self.prepare(now, timing, image, op) != Readiness::Waiting);
+        ops
+    }
+
+    /// Returns the new requests by leader, and forgets those whose pauses have expired.
+    pub(super) fn take_unsent(&mut self, now: Mono, timing: &Timing) -> ByLeader {
+        // One that is still needed is not repeated, or a change of several partitions might always wait for one of them.
+        self.requested.retain(|_, requested| now < requested.at + timing.pause || requested.needed_at == now);
+        std::mem::take(&mut self.unsent)
+    }
+
+    /// Takes a leader's response.
+    pub(super) fn paused(&mut self, pause: &Pause) {
+        for (partition, leader_epoch) in &pause.partitions {
+            if let Some(requested) = self.requested.get_mut(partition) {
+                // The response to an earlier request is about a pause that may have ended.
+                requested.idle |= (requested.at, requested.leader_epoch) == (pause.sequence, *leader_epoch);
+            }
+        }
+    }
+}
+
+/// Returns the partition whose leader `op` replaces, with that leader and its epoch.
+pub(super) fn replaced_leader(image: &Image, op: &Op) -> Option<(TopicPartition, BrokerId, LeaderEpoch)> {
+    let Op::SetPartition { partition, entry: next } = op else { return None };
+    let entry = image.partition(*partition)?;
+    let leader = entry.leader.filter(|leader| next.leader != Some(*leader))?;
+    Some((*partition, leader, entry.leader_epoch))
+}
