@@ -215,15 +215,21 @@ impl Control {
         let image = draft.image();
         let settled =
             now >= leading.since + timing.settle || image.voters.keys().all(|id| image.is_alive(*id));
-        let ops = policy::reconcile(image, &avoid, settled, self.config.rules);
-        draft.extend(ops);
         let lost = leading.sessions.iter().filter(|(_, session)| now >= session.last_ack + timing.abandon);
-        let lost: BTreeSet<_> = lost.map(|(id, _)| *id).collect();
-        draft.extend(elect::by_setting(draft.image(), &lost));
-        let ops = moves::finish(draft.image(), &avoid, self.config.rules);
-        draft.extend(leading.handovers.due(now, timing, draft.image(), ops));
-        let ops = drain::step(draft.image(), self.config.rules);
-        draft.extend(leading.handovers.due(now, timing, draft.image(), ops));
+        let inputs = (leading.current.at, avoid, lost.map(|(id, _)| *id).collect(), settled);
+        // Every heartbeat causes a review, and these rules visit every partition.
+        if !draft.is_empty() || leading.scanned.as_ref() != Some(&inputs) {
+            let (_, avoid, lost, _) = &inputs;
+            draft.extend(policy::reconcile(draft.image(), avoid, settled, self.config.rules));
+            draft.extend(elect::by_setting(draft.image(), lost));
+            let finished = moves::finish(draft.image(), avoid, self.config.rules);
+            let mut is_quiet = finished.is_empty();
+            draft.extend(leading.handovers.due(now, timing, draft.image(), finished));
+            let drained = drain::step(draft.image(), self.config.rules);
+            is_quiet &= drained.is_empty();
+            draft.extend(leading.handovers.due(now, timing, draft.image(), drained));
+            leading.scanned = (is_quiet && draft.is_empty()).then_some(inputs);
+        }
 
         let newest = leading.current.at;
         let since = |wait: Mono| {

@@ -129,6 +129,9 @@ pub(super) struct Leading {
     pub(super) next_handover: Mono,
     /// The image changed, or time passed, since it was last looked over.
     pub(super) review: bool,
+    /// The inputs with which the partitions were last scanned and needed no change: the image, the brokers to avoid, the lost
+    /// ones, and whether the cluster had settled.
+    pub(super) scanned: Option<(At, BTreeSet<BrokerId>, BTreeSet<BrokerId>, bool)>,
     pub(super) balance: Balance,
     pub(super) handovers: Handovers,
     /// When this epoch began here.
@@ -180,6 +183,7 @@ impl Leading {
             next_heartbeat: now,
             next_handover: now,
             review: true,
+            scanned: None,
             balance: Balance::default(),
             handovers: Handovers::default(),
             since: now,

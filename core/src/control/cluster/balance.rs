@@ -96,12 +96,12 @@ fn time_to_balance(partitions: u32, most: Mono) -> Mono {
 
 #[test]
 fn the_leaders_of_600_partitions_return_within_two_minutes() {
-    println!("{} ms", time_to_balance(600, 120_000));
+    eprintln!("{} ms", time_to_balance(600, 120_000));
 }
 
 #[test]
 fn the_leaders_of_10_000_partitions_return_within_five_minutes() {
-    println!("{} ms", time_to_balance(10_000, 300_000));
+    eprintln!("{} ms", time_to_balance(10_000, 300_000));
 }
 
 #[test]
