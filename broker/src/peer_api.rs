@@ -3,11 +3,14 @@
 
 pub(crate) mod links;
 
+use crate::auth::Via;
 use crate::cluster::control::ToControl;
 use crate::cluster::discovery::DiscoveryHandle;
 use crate::cluster::leave::Leave;
 use crate::compat::tunnel::PassedOn;
-use crate::peer::link::{CHALLENGE_HEADER, Groups, NEWEST_KIND_HEADER, PROTOCOL, newest_kind};
+use crate::peer::link::{
+    CHALLENGE_HEADER, Groups, NEWEST_KIND_HEADER, PROTOCOL, SIGN_ONCE_HEADER, newest_kind,
+};
 use crate::peer::pieces::{OutOfTurn, Piece, Pieces};
 use crate::service::Service;
 use axum::Router;
@@ -221,10 +224,13 @@ async fn link(State(peers): State<Peers>, Query(link): Query<Sender>, mut reques
         (CHALLENGE_HEADER, &challenge),
         (NEWEST_KIND_HEADER, &newest_kind().to_string()),
     ];
-    let answer = (StatusCode::SWITCHING_PROTOCOLS, headers).into_response();
+    let is_encrypted = request.extensions().get::<Via>().is_some_and(|via| via.encrypted);
+    let sign_once = is_encrypted.then_some([(SIGN_ONCE_HEADER, "1")]);
+    let answer = (StatusCode::SWITCHING_PROTOCOLS, headers, sign_once, ()).into_response();
     let upgrade = hyper::upgrade::on(&mut request);
-    let groups = Groups::new(peers.secret.as_deref(), &challenge);
-    let Peers { service, ending, passed_on, runtime, .. } = peers;
+
+    let Peers { service, ending, passed_on, runtime, secret, .. } = peers;
+    let groups = move |session: Option<&str>| Groups::new(secret.as_deref(), &challenge, session);
     let accepted = Accepted { service, from: BrokerId(link.from), ending, passed_on };
     tokio::spawn(accepted.move_to(runtime, upgrade, groups));
     answer

@@ -12,7 +12,7 @@ use hyper_util::rt::TokioIo;
 use pubsub_core::ids::{BrokerId, ClusterId};
 use pubsub_core::wire::link::{Frame, Kind, put, take};
 use signed::GROUP_BYTES;
-pub(crate) use signed::Groups;
+pub(crate) use signed::{Groups, session_of};
 use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
@@ -55,6 +55,9 @@ pub(crate) const CHALLENGE_HEADER: &str = "pubsub-challenge";
 
 /// Header of that answer that has the newest kind of request that is known there.
 pub(crate) const NEWEST_KIND_HEADER: &str = "pubsub-newest-kind";
+
+/// Header of that answer which says that one signature is enough inside TLS.
+pub(crate) const SIGN_ONCE_HEADER: &str = "pubsub-sign-once";
 
 /// The newest kind of request that this process knows; tests lower it, to see how releases work together.
 static NEWEST_KIND: LazyLock<u8> = LazyLock::new(|| {
@@ -197,12 +200,18 @@ async fn upgraded(peers: &PeerClient, base: &str, path: &str) -> Result<Opened, 
         return Err(LinkError::NotSent);
     }
     let said = |name| answer.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-    let groups = Groups::new(peers.secret(), said(CHALLENGE_HEADER).unwrap_or_default());
+    let challenge = said(CHALLENGE_HEADER).unwrap_or_default().to_owned();
+    let accepts_once = said(SIGN_ONCE_HEADER).is_some();
     let newest_kind = said(NEWEST_KIND_HEADER).and_then(|kind| kind.parse().ok());
     // The release with the first links did not say it.
     let newest_kind = newest_kind.unwrap_or(Kind::Ping as u8);
     let upgraded = hyper::upgrade::on(answer).await.map_err(|_| LinkError::NotSent)?;
     let parts = upgraded.downcast::<Connection>().map_err(|_| LinkError::NotSent)?;
+    let session = match &parts.io {
+        MaybeHttpsStream::Https(stream) if accepts_once => session_of(stream.inner().get_ref().1),
+        _ => None,
+    };
+    let groups = Groups::new(peers.secret(), &challenge, session.as_deref());
     Ok(Opened { stream: TokioIo::new(parts.io), groups, newest_kind })
 }
 

@@ -5,7 +5,7 @@ use crate::cluster::groups::look::found_here;
 use crate::compat::{self, tunnel::PassedOn};
 use crate::net::connection::Connection;
 use crate::net::tls::Socket;
-use crate::peer::link::{Groups, make_room, write};
+use crate::peer::link::{Groups, make_room, session_of, write};
 use crate::service::Service;
 use crate::service::memory::Backlog;
 use anyhow::Context;
@@ -63,10 +63,19 @@ pub(crate) struct Accepted {
 
 impl Accepted {
     /// Takes the connection over from the peer listener's thread, whose heartbeats must not wait for records, and serves it.
-    pub(crate) async fn move_to(self, runtime: tokio::runtime::Handle, upgrade: OnUpgrade, groups: Groups) {
+    pub(crate) async fn move_to(
+        self,
+        runtime: tokio::runtime::Handle,
+        upgrade: OnUpgrade,
+        groups: impl FnOnce(Option<&str>) -> Groups,
+    ) {
         let Ok(upgraded) = upgrade.await else { return };
         let Ok(parts) = downcast::<TokioIo<Socket>>(upgraded) else { return };
         let mut stream = parts.io.into_inner();
+        let groups = match &stream {
+            Either::Left(_) => groups(None),
+            Either::Right(encrypted) => groups(session_of(encrypted.get_ref().1).as_deref()),
+        };
         runtime.spawn(async move {
             if adopt(&mut stream).is_err() {
                 return;

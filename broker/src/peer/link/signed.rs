@@ -1,7 +1,11 @@
 //! What a link carries to the broker that is asked: groups of frames, each with a signature, `length u32 · 64 hexadecimal digits ·
 //! frames`. The key is made of the cluster's secret and a challenge of the other end, and groups are counted, so that nobody
 //! else can add, repeat or leave out anything.
+//!
+//! Inside TLS only the first group is signed. TLS has authenticated the receiver, the signature authenticates the sender, and TLS
+//! protects the rest. The key of that signature also depends on the TLS session, so that it cannot be relayed into another.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::{Buf, BytesMut};
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_core::limits::LINK_BODY_BYTES_MAX;
@@ -14,10 +18,13 @@ pub(super) const GROUP_BYTES: usize = 1 << 20;
 const GROUP_BYTES_MAX: usize = GROUP_BYTES + LINK_BODY_BYTES_MAX + HEAD_BYTES;
 /// What no request signs.
 const METHOD: &str = "LINK";
+const METHOD_IN_TLS: &str = "LINK-TLS";
 
 /// One end's view of the groups that were sent.
 pub(crate) struct Groups {
     key: Option<PeerSecret>,
+    /// The key of a first group that vouches for all later ones.
+    once: Option<PeerSecret>,
     count: u64,
 }
 
@@ -26,10 +33,20 @@ pub(crate) struct Groups {
 #[error("the peer does not have the cluster secret")]
 pub(crate) struct Forged;
 
+/// Returns a value that only the two ends of this TLS session know (RFC 8446, section 7.5).
+pub(crate) fn session_of<Side>(connection: &rustls::ConnectionCommon<Side>) -> Option<String> {
+    let exported = connection.export_keying_material([0; 32], b"EXPERIMENTAL pubsub link", None).ok()?;
+    Some(BASE64_STANDARD.encode(exported))
+}
+
 impl Groups {
-    /// Begins with the challenge. Without a secret nothing is signed.
-    pub(crate) fn new(secret: Option<&PeerSecret>, challenge: &str) -> Self {
-        Self { key: secret.map(|secret| secret.derived(METHOD, challenge)), count: 0 }
+    /// Begins with the challenge. Without a secret nothing is signed. With a `session`, a sender signs only its first group, and a
+    /// receiver accepts that.
+    pub(crate) fn new(secret: Option<&PeerSecret>, challenge: &str, session: Option<&str>) -> Self {
+        let once = secret
+            .zip(session)
+            .map(|(secret, session)| secret.derived(METHOD_IN_TLS, &format!("{challenge}{session}")));
+        Self { key: secret.map(|secret| secret.derived(METHOD, challenge)), once, count: 0 }
     }
 
     /// Leaves room for the head of a group and returns where it is.
@@ -47,9 +64,12 @@ impl Groups {
         }
         let (head, frames) = out[start..].split_at_mut(HEAD_BYTES);
         head[..LENGTH_BYTES].copy_from_slice(&u32::try_from(length).expect("groups are short").to_le_bytes());
-        if let Some(key) = &self.key {
+        if let Some(key) = self.once.as_ref().or(self.key.as_ref()) {
             let signature = key.sign(METHOD, &self.count.to_string(), frames);
             head[LENGTH_BYTES..].copy_from_slice(signature.as_bytes());
+        }
+        if self.once.take().is_some() {
+            self.key = None;
         }
         self.count += 1;
     }
@@ -72,7 +92,11 @@ impl Groups {
         let frames = input.split_to(length);
         if let Some(key) = &self.key {
             let signature = str::from_utf8(&head[LENGTH_BYTES..]).map_err(|_| Forged)?;
-            if !key.verify(METHOD, &self.count.to_string(), &frames, signature) {
+            let signed_by =
+                |key: &PeerSecret| key.verify(METHOD, &self.count.to_string(), &frames, signature);
+            if self.once.take().as_ref().is_some_and(signed_by) {
+                self.key = None;
+            } else if !signed_by(key) {
                 return Err(Forged);
             }
         }
@@ -101,7 +125,8 @@ mod tests {
     #[test]
     fn groups_are_taken_in_their_order_and_only_once() {
         let secret = secret("the secret of this cluster");
-        let (mut here, mut there) = (Groups::new(secret.as_ref(), "7"), Groups::new(secret.as_ref(), "7"));
+        let (mut here, mut there) =
+            (Groups::new(secret.as_ref(), "7", None), Groups::new(secret.as_ref(), "7", None));
         let groups = [b"one", b"two"].map(|frames| sent(&mut here, frames));
         assert_eq!(sent(&mut here, b""), BytesMut::new());
         let mut half = BytesMut::from(&groups[0][..40]);
@@ -118,12 +143,40 @@ mod tests {
         for (theirs, challenge) in
             [(secret("another secret, also long"), "7"), (ours.clone(), "8"), (None, "7")]
         {
-            let mut group = sent(&mut Groups::new(theirs.as_ref(), challenge), b"frames");
-            assert_eq!(Groups::new(ours.as_ref(), "7").take(&mut group), Err(Forged));
+            let mut group = sent(&mut Groups::new(theirs.as_ref(), challenge, None), b"frames");
+            assert_eq!(Groups::new(ours.as_ref(), "7", None).take(&mut group), Err(Forged));
         }
-        let mut group = sent(&mut Groups::new(None, ""), b"frames");
-        assert!(Groups::new(None, "").take(&mut group).unwrap().is_some());
+        let mut group = sent(&mut Groups::new(None, "", None), b"frames");
+        assert!(Groups::new(None, "", None).take(&mut group).unwrap().is_some());
         let mut request = BytesMut::from(&[b'G'; 100][..]);
-        assert_eq!(Groups::new(None, "").take(&mut request), Err(Forged), "that many bytes can't be");
+        assert_eq!(Groups::new(None, "", None).take(&mut request), Err(Forged), "that many bytes can't be");
+    }
+
+    #[test]
+    fn inside_tls_only_a_first_signature_with_its_own_key_vouches_for_the_rest() {
+        let ours = secret("the secret of this cluster");
+        let groups = |secret: &Option<PeerSecret>, once| Groups::new(secret.as_ref(), "7", once);
+        let unsigned = || sent(&mut groups(&None, None), b"two");
+        let (mut sender, mut receiver) = (groups(&ours, Some("session")), groups(&ours, Some("session")));
+        let mut first = sent(&mut sender, b"one");
+        assert_eq!(groups(&ours, None).take(&mut first.clone()), Err(Forged), "not on a plain connection");
+        assert_eq!(
+            groups(&ours, Some("another")).take(&mut first.clone()),
+            Err(Forged),
+            "nor in another session"
+        );
+        assert!(receiver.take(&mut first).unwrap().is_some());
+        assert_eq!(sent(&mut sender, b"two"), unsigned());
+        assert_eq!(receiver.take(&mut unsigned()).unwrap().unwrap(), &b"two"[..]);
+
+        // A sender of the previous release signs every group, and must go on doing so.
+        let (mut sender, mut receiver) = (groups(&ours, None), groups(&ours, Some("session")));
+        assert!(receiver.take(&mut sent(&mut sender, b"one")).unwrap().is_some());
+        assert_eq!(receiver.take(&mut unsigned()), Err(Forged));
+        assert!(receiver.take(&mut sent(&mut sender, b"two")).unwrap().is_some());
+
+        let mut foreign = sent(&mut groups(&secret("another secret, also long"), Some("session")), b"one");
+        assert_eq!(groups(&ours, Some("session")).take(&mut foreign), Err(Forged));
+        assert_eq!(groups(&ours, Some("session")).take(&mut unsigned()), Err(Forged));
     }
 }
