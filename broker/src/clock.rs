@@ -1,6 +1,22 @@
-//! The wall clock.
+//! The wall clock, and how far it is trusted.
 
-use std::sync::LazyLock;
+use rustix::time::{ClockId, clock_gettime};
+use std::sync::{LazyLock, Mutex, PoisonError};
+
+/// A step of the wall clock up to this size is followed at once, ms.
+const STEP_MS_MAX: u64 = 2_000;
+/// A larger step is followed once it has lasted this long, ms.
+const STEP_LASTS_MS: i64 = 300_000;
+/// For this long after the machine has booted, every step is followed at once: that is when its clock is set, ms.
+const BOOTING_MS: i64 = 600_000;
+/// While the trusted time is further than this from where it should be since the start, nothing is deleted by age, ms.
+const JUMP_MS_MAX: u64 = 3_600_000;
+
+/// A clock that goes on while the machine sleeps, as the wall clock does: otherwise that would have jumped after each night.
+#[cfg(any(target_os = "linux", target_os = "android"))]
+const STEADY: ClockId = ClockId::Boottime;
+#[cfg(not(any(target_os = "linux", target_os = "android")))]
+const STEADY: ClockId = ClockId::Monotonic;
 
 /// Makes this process's wall clock wrong by so many ms, to test what a wrong clock does. Not for use; it is warned of.
 const WALL_OFFSET_VARIABLE: &str = "PUBSUB_TEST_WALL_OFFSET_MS";
@@ -16,8 +32,134 @@ static WALL_OFFSET_MS: LazyLock<i64> = LazyLock::new(|| {
     offset
 });
 
-/// Milliseconds since 1970 by the wall clock: for records' timestamps only.
+/// Returns milliseconds since 1970 by the wall clock, for comparing with other machines' times.
 pub(crate) fn wall_ms() -> i64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX).saturating_add(*WALL_OFFSET_MS)
+}
+
+fn steady_ms() -> i64 {
+    let now = clock_gettime(STEADY);
+    now.tv_sec.saturating_mul(1_000).saturating_add(now.tv_nsec / 1_000_000)
+}
+
+static CLOCK: LazyLock<Mutex<Clock>> = LazyLock::new(|| Mutex::new(Clock::new(wall_ms(), steady_ms())));
+
+/// Returns the time that records are stamped with, ms since 1970. A wall clock that is briefly wrong does not affect it.
+pub(crate) fn trusted_ms() -> i64 {
+    CLOCK.lock().unwrap_or_else(PoisonError::into_inner).read(wall_ms(), steady_ms())
+}
+
+/// As [`trusted_ms`], for deleting by age; `None` while the wall clock disagrees, and after a lasting jump of more than an hour.
+pub(crate) fn deletion_ms() -> Option<i64> {
+    let mut clock = CLOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    Some(clock.read(wall_ms(), steady_ms())).filter(|_| clock.may_delete())
+}
+
+/// The trusted time is the steady clock plus an offset. A clock that was wrong from the start cannot be recognized.
+struct Clock {
+    offset_at_start: i64,
+    offset: i64,
+    /// Another offset that the wall clock shows, and since when by the steady clock.
+    step: Option<(i64, i64)>,
+}
+
+impl Clock {
+    fn new(wall: i64, steady: i64) -> Self {
+        let offset = wall.saturating_sub(steady);
+        Self { offset_at_start: offset, offset, step: None }
+    }
+
+    fn has_jumped(&self) -> bool {
+        self.offset.abs_diff(self.offset_at_start) > JUMP_MS_MAX
+    }
+
+    fn may_delete(&self) -> bool {
+        self.step.is_none() && !self.has_jumped()
+    }
+
+    fn read(&mut self, wall: i64, steady: i64) -> i64 {
+        let (shown, had_jumped) = (wall.saturating_sub(steady), self.has_jumped());
+        let is_near = |offset: i64| offset.abs_diff(shown) <= STEP_MS_MAX;
+        match self.step.filter(|(offset, _)| is_near(*offset)) {
+            _ if is_near(self.offset) || steady < BOOTING_MS => (self.offset, self.step) = (shown, None),
+            Some((_, since)) if steady - since >= STEP_LASTS_MS => (self.offset, self.step) = (shown, None),
+            Some(_) => {}
+            None => {
+                let seconds = shown.saturating_sub(self.offset) / 1_000;
+                tracing::warn!(
+                    seconds,
+                    "the wall clock jumped: timestamps follow it only if that lasts for five minutes"
+                );
+                self.step = Some((shown, steady));
+            }
+        }
+        match (had_jumped, self.has_jumped()) {
+            (false, true) => tracing::warn!(
+                "the wall clock is more than an hour off: retention by age is suspended until the clock is corrected or this \
+                 broker is restarted"
+            ),
+            (true, false) => tracing::info!("the wall clock was corrected: retention by age has resumed"),
+            _ => {}
+        }
+        steady.saturating_add(self.offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+    const START: i64 = 1_700_000_000_000;
+
+    /// Returns the clock of a machine that booted an hour before [`START`].
+    fn started() -> Clock {
+        Clock::new(START, HOUR)
+    }
+
+    /// Returns the error of the trusted time when some time has passed and the wall clock has an error.
+    fn error_of(clock: &mut Clock, passed: i64, error: i64) -> i64 {
+        clock.read(START + passed + error, HOUR + passed) - START - passed
+    }
+
+    #[test]
+    fn a_clock_that_is_briefly_wrong_changes_no_timestamp_and_deletes_nothing() {
+        for error in [-2 * HOUR, 365 * 24 * HOUR, 60_000, i64::MAX - 2 * START] {
+            let mut clock = started();
+            for passed in [1_000, 2_000, STEP_LASTS_MS] {
+                assert_eq!((error_of(&mut clock, passed, error), clock.may_delete()), (0, false));
+            }
+            assert_eq!((error_of(&mut clock, HOUR, 0), clock.may_delete()), (0, true));
+            assert_eq!(error_of(&mut clock, 2 * HOUR, error), 0, "each step waits anew");
+        }
+    }
+
+    #[test]
+    fn a_lasting_step_is_followed_and_a_large_one_suspends_deletion_until_it_is_corrected() {
+        for (error, deletes) in [(HOUR, true), (HOUR + 1, false), (-HOUR - 1, false)] {
+            let mut clock = started();
+            error_of(&mut clock, 0, error);
+            assert_eq!((error_of(&mut clock, STEP_LASTS_MS, error), clock.may_delete()), (error, deletes));
+            error_of(&mut clock, HOUR, 0);
+            assert_eq!((error_of(&mut clock, 2 * HOUR, 0), clock.may_delete()), (0, true));
+        }
+    }
+
+    #[test]
+    fn small_corrections_sleep_and_the_first_setting_after_booting_are_followed_at_once() {
+        let mut clock = started();
+        assert_eq!([error_of(&mut clock, 0, 1_500), error_of(&mut clock, 8 * HOUR, 0)], [1_500, 0]);
+        let mut clock = Clock::new(START + 9 * HOUR, 20_000);
+        assert_eq!((clock.read(START, 25_000), clock.may_delete()), (START, false));
+    }
+
+    /// The machine's own count of the time since its start has the time that it slept.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_steady_clock_counts_sleep() {
+        let (before, slept_or_not) = (steady_ms(), clock_gettime(ClockId::Boottime));
+        let counted = slept_or_not.tv_sec * 1_000 + slept_or_not.tv_nsec / 1_000_000;
+        assert!((before..before + 60_000).contains(&counted));
+    }
 }

@@ -94,9 +94,8 @@ pub struct Args {
     /// Refuse publishes when the volume has fewer free bytes than this [default: 5 % of the volume, but at least 256 MiB].
     #[arg(long, env = "PUBSUB_MIN_FREE_BYTES")]
     min_free_bytes: Option<u64>,
-    /// At startup, return unused space in the records file to the file system by rewriting the file. The file is rewritten only
-    /// if at least a quarter of it is unused. Rewriting needs disk space for a second copy, and takes about a second per
-    /// gigabyte.
+    /// After startup, rewrite every segment that holds deleted records, in the background. Without this option, a segment is
+    /// rewritten once half of it is deleted, after a day, or when the disk is full.
     #[arg(long, env = "PUBSUB_VACUUM")]
     vacuum: bool,
     /// Secret shared by all brokers and the discovery service, at least 16 bytes. Without a secret, the peer listener can bind
@@ -189,7 +188,7 @@ pub struct Config {
     pub storage_keys_old: Vec<StorageKey>,
     /// Publishes are refused below this many free bytes; `None`: below 5 % of the file system or 256 MiB.
     pub free_bytes_min: Option<u64>,
-    /// Give unused room of the records file back before serving.
+    /// Rewrite every segment that holds deleted records.
     pub vacuum: bool,
     /// Signs requests between brokers.
     pub secret: Option<PeerSecret>,

@@ -313,9 +313,11 @@ fn spawn_background(running: &mut shutdown::Tasks, service: &Service, graves: mp
     running.spawn("dead letters", |cancel| tasks::dead_letter::run(service.clone(), graves, cancel));
     running.spawn("delayed records", |cancel| tasks::delay::run(service.clone(), cancel));
     running.spawn("topic names", |cancel| tasks::disk::name_topics(broker.clone(), cancel));
+    running.spawn("handover", |cancel| handover::run(broker.clone(), cancel));
     running.spawn("retention", |cancel| tasks::retention::run(broker.clone(), cancel));
     running.spawn("compaction", |cancel| tasks::compaction::run(broker.clone(), cancel));
     running.spawn("lag", |cancel| tasks::lag::run(service.clone(), cancel));
+    running.spawn("volume", |cancel| tasks::disk::save_and_report(broker.clone(), cancel));
     running.spawn("space", |cancel| tasks::disk::watch_space(broker.clone(), cancel));
 }
 
@@ -389,16 +391,15 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             gate: gate::Gate::default(),
         }),
     };
-    let leave = shared.leave(&control, &stopping);
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));
     let api = listeners.api(&service, config.cors_origins);
     let kafka = Kafka::new(service.clone());
-    let mut tasks = shutdown::Tasks::new(shared.fatal.clone(), stopping, opened.store.clone());
+    let mut tasks = shutdown::Tasks::new(shared.fatal.clone(), stopping.clone(), opened.store.clone());
     let served = peer_api::Peers {
         service: service.clone(),
         secret: shared.secret.clone(),
         discovery: discovery.clone(),
-        leave,
+        leave: shared.leave(&control, &stopping),
         runtime: tokio::runtime::Handle::current(),
         ending: tasks.ending(),
         passed_on: api.passed_on(),
@@ -406,7 +407,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let encryption = Encryption { cluster: shared.tls.clone(), certificate: None, only: config.tls_only };
     tasks.control_thread(control_task, listeners.peer, peer_api::router(served), encryption.clone())?;
     tasks.spawn("replicas", |cancel| replicas_task.run(cancel));
-    tasks.spawn("handover", |cancel| handover::run(broker.clone(), cancel));
+
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
     tasks.spawn("damage", |cancel| shared.mender(&control, &opened.store).run(opened.damaged, cancel));
     spawn_background(&mut tasks, &service, graves);

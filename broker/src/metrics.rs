@@ -27,6 +27,12 @@ pub(crate) struct PartitionLabel {
     pub(crate) partition: u32,
 }
 
+/// One label: the id of a storage key, or `none`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct KeyLabel {
+    pub(crate) key: String,
+}
+
 /// Two labels: a group and a topic that it reads, by name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct GroupLabel {
@@ -88,6 +94,7 @@ pub(crate) struct Metrics {
     pub(crate) store_free_bytes: Gauge,
     pub(crate) store_free_bytes_min: Gauge,
     pub(crate) store_wal_bytes: Gauge,
+    pub(crate) store_key_bytes: Family<KeyLabel, Gauge>,
     pub(crate) store_commits: Gauge,
     pub(crate) memory_request_bytes: Gauge,
     pub(crate) memory_response_bytes: Gauge,
@@ -132,6 +139,7 @@ impl Metrics {
             store_free_bytes: Gauge::default(),
             store_free_bytes_min: Gauge::default(),
             store_wal_bytes: Gauge::default(),
+            store_key_bytes: Family::default(),
             store_commits: Gauge::default(),
             memory_request_bytes: Gauge::default(),
             memory_response_bytes: Gauge::default(),
@@ -235,6 +243,11 @@ impl Metrics {
             "store_wal_bytes",
             "Bytes of SQLite's write-ahead log",
             self.store_wal_bytes.clone(),
+        );
+        registry.register(
+            "store_key_bytes",
+            "Stored bytes that may need a storage key",
+            self.store_key_bytes.clone(),
         );
         registry.register("store_commits", "Transactions synced since the start", self.store_commits.clone());
     }

@@ -1,61 +1,80 @@
-//! Records and promises on disk: one volume per broker, two SQLite files, one writer thread, a few readers.
+//! Records and promises on disk: one volume per broker, SQLite files, one writer thread, one rewriter thread, a few
+//! readers. `docs/internals/storage.md` explains the head, the segments and the catalog.
 //!
 //! [`open`] takes the volume. Records go through [`Store`], which any task may hold; promises through [`MetaStore`], which
 //! the control task owns. An error of a write or of [`MetaStore::persist`] ends the process: a failed sync is never retried,
 //! because nobody knows afterwards what is on disk.
 
+mod append;
+mod catalog;
 mod checkpoint;
+mod committer;
 mod compaction;
+mod downgrade;
 mod error;
 mod events;
+mod head;
+mod identity;
+mod inspect;
 mod key_id;
+mod keys;
 mod log;
 mod meta;
 mod metadata;
+mod migrate;
 mod numbers;
 mod parts;
 mod producers;
 mod reader;
 mod recover;
 mod retention;
+mod rewriter;
+mod row;
+mod scan;
 mod schema;
 mod seal;
-mod sizes;
-mod vacuum;
+mod segment;
+mod shared;
+mod startup;
+mod transaction;
+mod tuning;
 mod volume;
 mod writer;
 
 pub(crate) use compaction::{Change, Clean, Settling};
+pub use downgrade::downgrade;
 pub use error::{OpenError, StoreError};
 pub use events::{EventLog, EventPage, StoredEvent};
+pub use inspect::{Cell, Inspector, Verified};
 pub use key_id::{KeyId, KeyIds};
 pub use meta::MetaStore;
-pub(crate) use retention::{Expired, Kept};
+pub(crate) use reader::Form;
+pub(crate) use retention::{Expired, Kept, SLACK_FRACTION};
 pub use seal::{InvalidKey, StorageKey};
 
-use checkpoint::LogKeeper;
-use log::{SealedBatch, SealedWrite};
+use committer::Committer;
+use log::SealedWrite;
 use numbers::integer;
 use pubsub_core::control::Hard;
-use pubsub_core::ids::{
-    At, BrokerId, ControllerEpoch, LeaderEpoch, Offset, StorageId, TopicId, TopicName, TopicPartition,
-};
-use pubsub_core::limits::STORE_QUEUE_MAX;
+use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
+use pubsub_core::limits::STORE_READERS;
 use pubsub_core::partition::{ReplicaWrite, StoredReplica, WriteId};
 use pubsub_core::record::Batch;
-pub(crate) use reader::Form;
 use reader::Readers;
-use rusqlite::{Connection, OptionalExtension};
-use seal::Sealer;
+use rewriter::{Replace, Request};
+use row::{Header, Row};
+use segment::Segments;
+use shared::Shared;
+use startup::{Launch, Threads};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot, watch};
-use uuid::Uuid;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc, oneshot};
+use tuning::Tuning;
 use volume::{Paths, Space};
-use writer::{Counts, Job, Mend, Writer};
+use writer::Job;
 
 /// What a volume is opened with.
 #[derive(Clone, Debug)]
@@ -70,7 +89,7 @@ pub struct StoreConfig {
     pub keys_old: Vec<StorageKey>,
     /// [`Store::storage_full`] below this many free bytes; `None`: below 5 % of the file system or 256 MiB.
     pub free_bytes_min: Option<u64>,
-    /// Gives unused room of the records file back to the file system before anything else.
+    /// Shrinks `pubsub.sqlite`, and rewrites every segment that holds deleted records in the background.
     pub vacuum: bool,
 }
 
@@ -97,9 +116,9 @@ const DAMAGED_MAX: usize = 16;
 /// What the store tells of itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct StoreStats {
-    /// Bytes of `pubsub.sqlite`.
+    /// Bytes of `pubsub.sqlite` and the segments.
     pub file_bytes: u64,
-    /// Bytes of its write-ahead log.
+    /// Bytes of the write-ahead log.
     pub wal_bytes: u64,
     /// Bytes that other files may take on the file system.
     pub free_bytes: u64,
@@ -120,19 +139,18 @@ pub struct StoreStats {
 /// The records of one volume; cloning is cheap. The writer ends once the last clone is gone, or after [`Store::close`].
 #[derive(Clone)]
 pub struct Store {
-    jobs: mpsc::Sender<Job>,
-    ended: watch::Receiver<Option<Arc<StoreError>>>,
+    threads: Threads,
     readers: Readers,
+    /// Keeps one reader free of background reads.
+    background: Arc<Semaphore>,
     damaged: mpsc::Sender<(TopicPartition, Offset)>,
-    sealer: Arc<Sealer>,
-    counts: Arc<Counts>,
+    shared: Arc<Shared>,
     space: Arc<Space>,
-    paths: Arc<Paths>,
 }
 
 impl std::fmt::Debug for Store {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Store").field("dir", &self.paths.dir).finish_non_exhaustive()
+        f.debug_struct("Store").field("dir", &self.shared.segments.paths.dir).finish_non_exhaustive()
     }
 }
 
@@ -143,118 +161,43 @@ impl std::fmt::Debug for Store {
 /// # Errors
 /// See [`OpenError`]: each says what to do.
 pub fn open(config: StoreConfig) -> Result<Opened, OpenError> {
+    open_tuned(config, Tuning::from_environment())
+}
+
+fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, OpenError> {
     schema::check_sqlite()?;
     let paths = Paths::new(&config.dir);
     let lock = Arc::new(volume::take(&paths)?);
-    let records = schema::open_writer(&paths.records, &schema::RECORDS)?;
+    migrate::resume(&paths)?;
+    let mut records = schema::open_writer(&paths.records, &schema::RECORDS)?;
     let meta = schema::open_writer(&paths.meta, &schema::META)?;
-    let (hard, counted) = identify(&paths, &records, &meta, config.broker_id)?;
-    let counted = count_start(&paths, &records, integer(hard.boot + 1), counted)?;
-    vacuum::remove_leftover(&paths);
-    let records = if config.vacuum { vacuum::vacuum(&paths, records)? } else { records };
-    let sealer = Sealer::open(&records, &paths.records, config.key.as_ref(), &config.keys_old)?;
-    let (parts, replicas) = recover::recover(&records, &paths.records, &sealer)?;
-    let sealer = Arc::new(sealer);
-    let readers = Readers::open(&paths.records, Arc::clone(&sealer))?;
+    let (hard, counted) = identity::identify(&paths, &records, &meta, config.broker_id)?;
+    if schema::is_unsegmented(&records).map_err(|source| OpenError::sqlite(&paths.records, source))? {
+        records = migrate::to_segments(&paths, records)?;
+    }
+    let counted = identity::count_start(&paths, &records, integer(hard.boot + 1), counted)?;
+    let segments = Segments::new(paths.clone(), hard.storage_id);
+    let (shared, found) =
+        startup::load(&records, segments, (config.key.as_ref(), &config.keys_old), tuning, config.vacuum)?;
+    let (replicas, shared) = (recover::replicas(&shared, &records)?, Arc::new(shared));
+    let readers = Readers::open(Arc::clone(&shared))?;
     let events = EventLog::open(&paths.meta, hard.storage_id)?;
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;
-    volume::sync_dir(&paths)?;
+    volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir))?;
 
-    let counts = Arc::new(Counts::default());
     let space = Arc::new(Space::new(&paths, config.free_bytes_min));
-    let (jobs, queue) = mpsc::channel(STORE_QUEUE_MAX);
-    let (end, ended) = watch::channel(None);
-    let writer = Writer {
-        connection: records,
-        parts,
-        log: LogKeeper::of_records(),
-        counts: Arc::clone(&counts),
-        space: Arc::clone(&space),
-        _lock: lock,
-    };
-    let io = |source| OpenError::Io { action: "start the writer of", path: paths.records.clone(), source };
-    let thread = std::thread::Builder::new().name("store-writer".to_owned());
-    thread
-        .spawn(move || {
-            let error = writer.run(queue).err().unwrap_or(StoreError::Closed);
-            if !matches!(error, StoreError::Closed) {
-                let source = std::error::Error::source(&error).map(ToString::to_string);
-                tracing::error!(%error, source, "the store's writer ended");
-            }
-            end.send_replace(Some(Arc::new(error)));
-        })
-        .map_err(io)?;
-    let hard = meta.hard().clone();
     let (damage, damaged) = mpsc::channel(DAMAGED_MAX);
-    let store =
-        Store { jobs, ended, readers, damaged: damage, sealer, counts, space, paths: Arc::new(paths) };
-    Ok(Opened { meta, store, events, hard, replicas, damaged })
-}
-
-/// Reads whose volume it is, founding a new one, and which start the records' file counted last. Both files know both: a
-/// broker that kept its promises but lost its records, or has older ones, would be counted as a replica that it is not.
-fn identify(
-    paths: &Paths,
-    records: &Connection,
-    meta: &Connection,
-    broker_id: BrokerId,
-) -> Result<(Hard, Option<i64>), OpenError> {
-    let failed = |source| OpenError::sqlite(&paths.records, source);
-    let torn = || OpenError::Torn { meta: paths.meta.clone(), records: paths.records.clone() };
-    let stored: Option<([u8; 16], Option<i64>)> = records
-        .query_row("SELECT storage_id, boot FROM volume", [], |row| Ok((row.get(0)?, row.get(1)?)))
-        .optional()
-        .map_err(failed)?;
-    if let Some(hard) = meta::read_hard(meta, &paths.meta)? {
-        if hard.broker_id != broker_id {
-            let found = hard.broker_id;
-            return Err(OpenError::ForeignBroker { path: paths.dir.clone(), found, expected: broker_id });
-        }
-        let ours = stored.filter(|(storage_id, _)| *storage_id == hard.storage_id.0.into_bytes());
-        let (_, boot) = ours.ok_or_else(torn)?;
-        let known = meta::read_counted(meta, &paths.meta)?;
-        // The records count first, so that a start that was cut off leaves them ahead.
-        if known.is_some() && boot != known && boot != Some(integer(hard.boot + 1)) {
-            return Err(OpenError::OtherTimes { meta: paths.meta.clone(), records: paths.records.clone() });
-        }
-        return Ok((hard, boot));
-    }
-    // A start that was cut off while it founded the volume leaves an empty records file, which may be taken over.
-    let used: bool =
-        records.query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0)).map_err(failed)?;
-    if used {
-        return Err(torn());
-    }
-    let storage_id = StorageId(Uuid::new_v4());
-    records
-        .execute("INSERT OR REPLACE INTO volume(one, storage_id) VALUES (1, ?1)", [storage_id.0.as_bytes()])
-        .map_err(failed)?;
-    let hard = Hard {
-        cluster_id: None,
-        broker_id,
-        storage_id,
-        boot: 0,
-        epoch: ControllerEpoch(0),
-        voted_for: None,
-        accepted: None,
-        committed: At::default(),
+    let launch = Launch {
+        committer: Committer::new(records, Arc::clone(&shared), Arc::clone(&space), found),
+        shared: Arc::clone(&shared),
+        space: Arc::clone(&space),
+        damaged: damage.clone(),
+        vacuum: config.vacuum,
+        lock,
     };
-    Ok((hard, None))
-}
-
-/// Has the records' file count this start, synced, and returns what it counts now. On a full disk that is the start before:
-/// a broker without room must come up all the same.
-fn count_start(
-    paths: &Paths,
-    records: &Connection,
-    boot: i64,
-    before: Option<i64>,
-) -> Result<Option<i64>, OpenError> {
-    match records.execute("UPDATE volume SET boot = ?1", [boot]) {
-        Ok(_) => Ok(Some(boot)),
-        Err(error) if error::is_full(&error) => Ok(before),
-        Err(source) => Err(OpenError::sqlite(&paths.records, source)),
-    }
+    let background = Arc::new(Semaphore::new(STORE_READERS - 1));
+    let store = Store { threads: launch.start()?, readers, background, damaged: damage, shared, space };
+    Ok(Opened { hard: meta.hard().clone(), meta, store, events, replicas, damaged })
 }
 
 impl Store {
@@ -275,15 +218,17 @@ impl Store {
         writes: Vec<ReplicaWrite>,
         done: impl FnOnce(WriteId) + Send + 'static,
     ) -> Result<(), StoreError> {
-        let writes = writes.into_iter().map(|write| SealedWrite::new(write, &self.sealer)).collect();
+        let writes = writes.into_iter().map(|write| SealedWrite::new(write, &self.shared.sealer)).collect();
         let job = Job::Write { id, writes, done: Box::new(done) };
-        self.jobs.send(job).await.map_err(|_| StoreError::Closed)
+        self.threads.jobs.send(job).await.map_err(|_| StoreError::Closed)
     }
 
     /// Has the rows of replicas written that are behind their batches, for whoever reads the file.
     pub(crate) async fn save_parts(&self) {
         // A store that is closed has written them.
-        let _ = self.jobs.send(Job::SaveParts).await;
+        let (done, saved) = oneshot::channel();
+        let _ = self.threads.jobs.send(Job::Save(done)).await;
+        let _ = saved.await;
     }
 
     /// Tells the views for people what topics are called. Queued like a write, answered by nothing; names already
@@ -292,7 +237,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Closed`].
     pub async fn name_topics(&self, names: Vec<(TopicId, TopicName)>) -> Result<(), StoreError> {
-        self.jobs.send(Job::NameTopics(names)).await.map_err(|_| StoreError::Closed)
+        self.threads.jobs.send(Job::NameTopics(names)).await.map_err(|_| StoreError::Closed)
     }
 
     /// Returns whole batches that hold records of `[from, end)`, oldest first; the first may begin before `from` and the last
@@ -323,12 +268,17 @@ impl Store {
         end: Offset,
         limits: (usize, Form),
     ) -> Result<Vec<Batch>, StoreError> {
-        let read = self.readers.read(partition, from, end, limits).await;
+        let read = self.readers.read(partition, from..end, limits).await;
         if let Err(StoreError::Corrupt { partition, base_offset, .. }) = &read {
             // Full means that others are looked after first.
             let _ = self.damaged.try_send((*partition, *base_offset));
         }
         read
+    }
+
+    /// Waits for a turn to read on behalf of background work, of which there may be far more than of consumers' reads.
+    pub(crate) async fn background_turn(&self) -> SemaphorePermit<'_> {
+        self.background.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Replaces a damaged batch by the same one of another replica. Returns whether it did: not if the stored row says that they
@@ -337,10 +287,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::Closed`].
     pub(crate) async fn mend(&self, partition: TopicPartition, batch: Batch) -> Result<bool, StoreError> {
-        let (done, mended) = oneshot::channel();
-        let batch = SealedBatch::new(partition, batch, &self.sealer);
-        self.jobs.send(Job::Mend(Mend { partition, batch, done })).await.map_err(|_| StoreError::Closed)?;
-        Ok(mended.await.unwrap_or(false))
+        self.compact(partition, 0, vec![Change { old: batch.clone(), new: Some(batch) }], None).await
     }
 
     /// Returns where each leader's records begin in a log, in their order.
@@ -351,7 +298,8 @@ impl Store {
         &self,
         partition: TopicPartition,
     ) -> Result<Vec<(LeaderEpoch, Offset)>, StoreError> {
-        self.readers.epochs(partition).await
+        let part = self.shared.part(partition).ok_or(StoreError::UnknownPartition { partition })?;
+        self.readers.with(move |_, sql| Ok(parts::epochs(sql, part.id)?)).await
     }
 
     /// Returns how far a log is compacted, and where its batches begin that are remembered for idempotent producers.
@@ -362,10 +310,13 @@ impl Store {
         &self,
         partition: TopicPartition,
     ) -> Result<(Clean, BTreeSet<Offset>), StoreError> {
-        self.readers.clean(partition).await
+        if self.shared.part(partition).is_some_and(|part| part.is_unsaved) {
+            self.save_parts().await;
+        }
+        self.readers.with(move |_, sql| Ok(compaction::clean(sql, partition)?)).await
     }
 
-    /// Has batches below the high watermark take the places of others, with the next writes. Returns whether it did: not if any of
+    /// Has batches below the high watermark take the places of others. Returns whether it did: not if any of
     /// those is gone or another one by now.
     ///
     /// # Errors
@@ -377,9 +328,18 @@ impl Store {
         changes: Vec<Change>,
         clean: Option<Clean>,
     ) -> Result<bool, StoreError> {
-        let (job, done) = compaction::Compact::new(partition, high_watermark, changes, clean, &self.sealer);
-        self.jobs.send(Job::Compact(job)).await.map_err(|_| StoreError::Closed)?;
-        done.await.map_err(|_| StoreError::Closed)
+        let row = |batch| Row::new(partition, &batch, &self.shared.sealer);
+        let changes =
+            changes.into_iter().map(|Change { old, new }| (Header::of(&old), new.map(row))).collect();
+        let (done, applied) = oneshot::channel();
+        self.request(Request::Replace(Replace { partition, high_watermark, changes, clean, done })).await?;
+        applied.await.map_err(|_| StoreError::Closed)
+    }
+
+    async fn request(&self, request: Request) -> Result<(), StoreError> {
+        self.threads.requests.send(request).await.map_err(|_| StoreError::Closed)?;
+        self.threads.rewriter.unpark();
+        Ok(())
     }
 
     /// Looks from a log's start on for what is more, or older, than is to be kept.
@@ -390,18 +350,28 @@ impl Store {
     /// # Cancel safety
     /// May be dropped at any time.
     pub(crate) async fn expired(&self, partition: TopicPartition, kept: Kept) -> Result<Expired, StoreError> {
-        self.readers.expired(partition, kept).await
+        match retention::expired_in_head(&self.shared, partition, kept) {
+            Some(found) => Ok(found),
+            None => {
+                self.readers.with(move |shared, sql| retention::expired(shared, sql, partition, kept)).await
+            }
+        }
     }
 
     /// Returns the bytes that each replica takes.
+    pub(crate) fn sizes(&self) -> BTreeMap<TopicPartition, u64> {
+        self.shared.logs().iter().map(|(partition, log)| (*partition, log.bytes())).collect()
+    }
+
+    /// Returns the stored bytes under each storage key, by its id; nothing if no key was given.
     ///
     /// # Errors
     /// As [`Store::read`].
-    ///
-    /// # Cancel safety
-    /// May be dropped at any time.
-    pub(crate) async fn sizes(&self) -> Result<BTreeMap<TopicPartition, u64>, StoreError> {
-        self.readers.sizes().await
+    pub(crate) async fn bytes_by_key(&self) -> Result<BTreeMap<String, u64>, StoreError> {
+        match self.shared.sealer.has_keys() {
+            true => self.readers.with(keys::bytes_by_key).await,
+            false => Ok(BTreeMap::new()),
+        }
     }
 
     /// Counts the stored batches that are not sealed. Interesting when a key is set: they are from before.
@@ -409,12 +379,12 @@ impl Store {
     /// # Errors
     /// As [`Store::read`].
     pub async fn plaintext_batches(&self) -> Result<u64, StoreError> {
-        self.readers.plaintext_batches().await
+        self.readers.with(|shared, sql| keys::count_batches(shared, sql, None, u64::MAX)).await
     }
 
     /// Returns whether new batches are sealed.
     pub fn is_sealing(&self) -> bool {
-        self.sealer.is_sealing()
+        self.shared.sealer.is_sealing()
     }
 
     /// Returns the bytes that other files may still take on the volume's file system. At most 250 ms old.
@@ -441,16 +411,18 @@ impl Store {
     /// Returns sizes and counts.
     pub fn stats(&self) -> StoreStats {
         let length = |path: &PathBuf| std::fs::metadata(path).map_or(0, |found| found.len());
+        let (paths, counts) = (&self.shared.segments.paths, &self.shared.counts);
         StoreStats {
-            file_bytes: length(&self.paths.records),
-            wal_bytes: length(&self.paths.records_wal),
+            file_bytes: length(&paths.records) + counts.segment_bytes.load(Ordering::Relaxed),
+            wal_bytes: length(&paths.records_wal),
             free_bytes: self.free_bytes(),
             free_bytes_min: self.space.free_bytes_min(),
-            commits: self.counts.commits.load(Ordering::Relaxed),
-            batches: self.counts.batches.load(Ordering::Relaxed),
-            records: self.counts.records.load(Ordering::Relaxed),
-            last_commit_us: self.counts.last_commit_us.load(Ordering::Relaxed),
-            waiting: u64::try_from(self.jobs.max_capacity() - self.jobs.capacity()).unwrap_or(u64::MAX),
+            commits: counts.commits.load(Ordering::Relaxed),
+            batches: counts.batches.load(Ordering::Relaxed),
+            records: counts.records.load(Ordering::Relaxed),
+            last_commit_us: counts.last_commit_us.load(Ordering::Relaxed),
+            waiting: u64::try_from(self.threads.jobs.max_capacity() - self.threads.jobs.capacity())
+                .unwrap_or(u64::MAX),
         }
     }
 
@@ -460,7 +432,7 @@ impl Store {
     /// # Cancel safety
     /// May be dropped at any time.
     pub async fn failed(&self) -> Arc<StoreError> {
-        let mut ended = self.ended.clone();
+        let mut ended = self.threads.ended.clone();
         match ended.wait_for(Option::is_some).await {
             Ok(error) => error.clone().unwrap_or_else(|| Arc::new(StoreError::Closed)),
             Err(_) => Arc::new(StoreError::Panicked),
@@ -474,7 +446,7 @@ impl Store {
     pub async fn close(&self, timeout: Duration) -> Result<(), Arc<StoreError>> {
         self.readers.close();
         // If it is closed already, there is nothing to tell it.
-        let _ = self.jobs.send(Job::Close).await;
+        let _ = self.threads.jobs.send(Job::Close).await;
         match tokio::time::timeout(timeout, self.failed()).await {
             Ok(error) if matches!(*error, StoreError::Closed) => Ok(()),
             Ok(error) => Err(error),

@@ -2,7 +2,7 @@
 //! copies may differ in older records for a while, never in the newest ones. After Kafka's log cleaner.
 
 use crate::ids::Offset;
-use crate::limits::COMPACTION_KEYS_MAX;
+
 use crate::record::{Batch, BatchError, Keyed, Thinned};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -34,9 +34,9 @@ impl Newest {
         batch.thinned(learn).map(drop)
     }
 
-    /// Returns whether the rest of the log has to wait for another round.
-    pub fn is_full(&self) -> bool {
-        self.offsets.len() >= COMPACTION_KEYS_MAX
+    /// Returns how many keys it knows.
+    pub fn keys(&self) -> usize {
+        self.offsets.len()
     }
 
     fn has_newer(&self, record: &Keyed<'_>) -> bool {

@@ -88,10 +88,6 @@ pub const STORE_QUEUE_MAX: usize = 1_024;
 pub const STORE_GROUP_BYTES_MAX: usize = 16 << 20;
 /// Read-only connections of the store; each may block one thread.
 pub const STORE_READERS: usize = 3;
-/// Batches deleted in one piece when a log is trimmed or dropped, so that writes get in between.
-pub const STORE_CLEAR_BATCHES_MAX: i64 = 1_000;
-/// Bytes deleted in one piece; see [`STORE_CLEAR_BATCHES_MAX`].
-pub const STORE_CLEAR_BYTES_MAX: i64 = 16 << 20;
 /// Keys that one round of compaction looks after, about 50 MiB; a log with more takes several.
 pub const COMPACTION_KEYS_MAX: usize = 1 << 20;
 /// Cluster events kept by each broker: an hour of a busy day, or several thousand new topics.

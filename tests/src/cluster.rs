@@ -25,6 +25,8 @@ use volume::Volume;
 
 /// The secret that all processes of a test cluster share.
 pub const SECRET: &str = "loopback-cluster-secret-for-tests-only";
+/// The variable with which brokers flush, roll and rewrite their segments constantly.
+pub const SMALL_SEGMENTS: (&str, &str) = ("PUBSUB_TEST_SEGMENT_BYTES", "131072");
 /// How long a cluster may take to become ready, at a timeout scale of 1.
 pub const READY_DEADLINE: Duration = Duration::from_secs(30);
 const LOG_LINES: usize = 60;

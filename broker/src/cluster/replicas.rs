@@ -374,7 +374,7 @@ impl ReplicasTask {
             }
         }
         if appended {
-            self.step(Input::Flush { now_ms: crate::clock::wall_ms() }).await?;
+            self.step(Input::Flush { now_ms: crate::clock::trusted_ms() }).await?;
         }
         Ok(())
     }

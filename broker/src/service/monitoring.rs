@@ -4,7 +4,7 @@ use crate::cluster::broker::Broker;
 use crate::metrics::{CauseLabel, GroupLabel, StateLabel};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceResult, unreadable};
+use crate::service::error::ServiceResult;
 use pubsub_core::control::Status;
 use pubsub_core::group::{GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, TopicName};
@@ -97,9 +97,9 @@ impl Service {
     /// Returns the topic, partition and bytes of the replicas here that the caller may see.
     ///
     /// # Errors
-    /// 500 if the store cannot be read.
+    /// 503 while this broker has no metadata.
     pub(crate) async fn replica_sizes(&self, cx: &Context) -> ServiceResult<Vec<(TopicName, u32, u64)>> {
-        let sizes = self.broker.inner.store.sizes().await.map_err(|error| unreadable(&error))?;
+        let sizes = self.broker.inner.store.sizes();
         let image = self.image().await?;
         let listed: BTreeMap<_, _> = cx.listed_topics(&image, false).collect();
         let named = sizes

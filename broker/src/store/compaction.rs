@@ -1,15 +1,11 @@
-//! Compacted logs on disk: how far each is, and batches that take the places of others.
+//! How far logs are compacted.
 
-use super::log::{Pending, SealedBatch, batch_id, insert};
-use super::numbers::integer;
-use super::parts::{Parts, part_id, save};
-use super::seal::Sealer;
+use super::numbers::{integer, unsigned};
+use super::parts::part_id;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use rusqlite::{Connection, OptionalExtension, params};
-use std::cell::Cell;
 use std::collections::BTreeSet;
-use tokio::sync::oneshot;
 
 /// How far a log is compacted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,90 +34,17 @@ pub(crate) struct Change {
     pub(crate) new: Option<Batch>,
 }
 
-/// Some changes of one log, all or none of them.
-pub(crate) struct Compact {
-    partition: TopicPartition,
-    high_watermark: Offset,
-    changes: Vec<(Batch, Option<SealedBatch>)>,
-    clean: Option<Clean>,
-    applied: Cell<bool>,
-    done: oneshot::Sender<bool>,
-}
-
-impl Compact {
-    pub(super) fn new(
-        partition: TopicPartition,
-        high_watermark: Offset,
-        changes: Vec<Change>,
-        clean: Option<Clean>,
-        sealer: &Sealer,
-    ) -> (Self, oneshot::Receiver<bool>) {
-        let seal =
-            |change: Change| (change.old, change.new.map(|batch| SealedBatch::new(partition, batch, sealer)));
-        let (done, answer) = oneshot::channel();
-        let changes = changes.into_iter().map(seal).collect();
-        (Self { partition, high_watermark, changes, clean, applied: Cell::new(false), done }, answer)
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        let new = self.changes.iter().filter_map(|(_, new)| new.as_ref());
-        usize::try_from(new.map(SealedBatch::length).sum::<i64>()).unwrap_or(0)
-    }
-
-    pub(super) fn answer(self) {
-        // Who asked may have gone.
-        let _ = self.done.send(self.applied.get());
-    }
-
-    /// Does it within the open transaction, unless the log has changed since it was read: it may have been trimmed or begun anew.
-    pub(super) fn apply(
-        &self,
-        connection: &Connection,
-        parts: &Parts,
-        pending: &mut Pending,
-    ) -> rusqlite::Result<()> {
-        self.applied.set(false);
-        let Some(mut part) = pending.part(parts, self.partition) else { return Ok(()) };
-        let mut freed = 0;
-        for (old, _) in &self.changes {
-            let length: Option<i64> = connection
-                .prepare_cached("SELECT length(data) FROM batch WHERE id = ?1 AND count = ?2 AND crc = ?3")?
-                .query_row(
-                    params![batch_id(part.id, old.base_offset()), old.count(), old.checksum()],
-                    |row| row.get(0),
-                )
-                .optional()?;
-            let Some(length) = length else { return Ok(()) };
-            freed += length;
-        }
-        for (old, new) in &self.changes {
-            connection
-                .prepare_cached("DELETE FROM batch WHERE id = ?1")?
-                .execute([batch_id(part.id, old.base_offset())])?;
-            if let Some(new) = new {
-                insert(connection, part.id, new)?;
-                part.bytes += new.length();
-            }
-        }
-        if let Some(clean) = &self.clean {
-            connection
-                .prepare_cached("INSERT OR REPLACE INTO compaction VALUES (?1, ?2, ?3, ?4, ?5)")?
-                .execute(params![
-                    part.id,
-                    integer(clean.end),
-                    integer(clean.records),
-                    clean.settling.map(|settling| integer(settling.end)),
-                    clean.settling.map(|settling| settling.since_ms),
-                ])?;
-        }
-        part.bytes -= freed;
-        // A gap can't be cut in two, so a restart must know that all of it is committed.
-        part.high_watermark = part.high_watermark.max(self.high_watermark);
-        save(connection, self.partition, &mut part)?;
-        pending.touch(self.partition, part);
-        self.applied.set(true);
-        Ok(())
-    }
+pub(super) fn save(connection: &Connection, part: i64, clean: &Clean) -> rusqlite::Result<()> {
+    connection.prepare_cached("INSERT OR REPLACE INTO compaction VALUES (?1, ?2, ?3, ?4, ?5)")?.execute(
+        params![
+            part,
+            integer(clean.end),
+            integer(clean.records),
+            clean.settling.map(|settling| integer(settling.end)),
+            clean.settling.map(|settling| settling.since_ms),
+        ],
+    )?;
+    Ok(())
 }
 
 /// Reads how far a log is, and where its batches begin that are remembered for idempotent producers.
@@ -147,6 +70,6 @@ pub(super) fn clean(
         .optional()?;
     let mut remembered =
         connection.prepare_cached("SELECT DISTINCT base_offset FROM producer_batch WHERE part = ?1")?;
-    let remembered = remembered.query_map([part], |row| row.get(0).map(number))?;
+    let remembered = remembered.query_map([part], |row| unsigned(row, 0))?;
     Ok((clean.unwrap_or_default(), remembered.collect::<rusqlite::Result<_>>()?))
 }

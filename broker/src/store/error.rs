@@ -159,8 +159,8 @@ pub enum OpenError {
     },
     /// One of the volume's two files is missing or from another volume: its broker would be taken for a replica that it is not.
     #[error(
-        "{meta} and {records} are not from the same volume: restore the missing file, or move both files \
-         away so that this broker rejoins the cluster with no data"
+        "{meta} and {records} are not from the same volume: restore the missing file, or move all files \
+         out of the data directory so that this broker rejoins the cluster with no data"
     )]
     Torn {
         /// `meta.sqlite`.
@@ -170,11 +170,11 @@ pub enum OpenError {
     },
     /// One of the volume's two files is an older copy: its broker would be taken for a replica that holds more than it does.
     #[error(
-        "{meta} and {records} are from different points in time: restore the most recent file, or move both \
-         files away so that this broker rejoins the cluster with no data"
+        "{meta} and {records} are from different points in time: restore the most recent file, or move all \
+         files out of the data directory so that this broker rejoins the cluster with no data"
     )]
     OtherTimes {
-        /// `meta.sqlite`.
+        /// `meta.sqlite`, or a segment.
         meta: PathBuf,
         /// `pubsub.sqlite`.
         records: PathBuf,
@@ -210,7 +210,7 @@ pub enum OpenError {
         /// What does not fit.
         detail: String,
     },
-    /// The stored metadata image, or another promise, can't be read.
+    /// The stored metadata image, another promise or a segment can't be read.
     #[error(
         "{path} is corrupt: {detail}; replace the volume with an empty one, so that this broker rejoins \
         the cluster with no data"
@@ -227,12 +227,33 @@ impl OpenError {
     pub(crate) fn sqlite(path: &Path, source: rusqlite::Error) -> Self {
         Self::Sqlite { path: path.to_owned(), source }
     }
+
+    pub(super) fn of_store(path: &Path, error: StoreError) -> Self {
+        match error {
+            StoreError::Sqlite(source) => Self::sqlite(path, source),
+            other => Self::Meta { path: path.to_owned(), detail: other.to_string() },
+        }
+    }
 }
 
-/// Returns whether an error is over once there is room, or once another program is done. Nothing was written then.
+/// Returns whether an error is over once there is disk space or a file descriptor, or once another program is done. Nothing was
+/// written then.
 pub(super) fn is_passing(error: &rusqlite::Error) -> bool {
+    let code = error.sqlite_error_code();
     is_full(error)
-        || matches!(error.sqlite_error_code(), Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked))
+        || matches!(code, Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked | ErrorCode::CannotOpen))
+}
+
+/// Returns an error of the operating system as SQLite would report it.
+pub(super) fn io_error(error: &std::io::Error) -> rusqlite::Error {
+    use rusqlite::ffi;
+    use rustix::io::Errno;
+    let code = match Errno::from_io_error(error) {
+        Some(Errno::NOSPC | Errno::DQUOT) => ffi::SQLITE_FULL,
+        Some(Errno::MFILE | Errno::NFILE) => ffi::SQLITE_CANTOPEN,
+        _ => ffi::SQLITE_IOERR,
+    };
+    rusqlite::Error::SqliteFailure(ffi::Error::new(code), Some(error.to_string()))
 }
 
 /// Returns whether there was no room.

@@ -1,81 +1,124 @@
-//! The rows of replicas, and what the writer knows of them.
+//! The rows of replicas, and what is kept of them in memory.
 
-use super::numbers::integer;
+use super::head::HeadRow;
+use super::numbers::{integer, unsigned};
+use super::row::Row;
 use super::schema::OFFSET_END;
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use rusqlite::{Connection, OptionalExtension, params};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use uuid::Uuid;
 
-/// What the writer knows of one stored replica. Its row in `part` may be some writes behind in what its batches tell too: a row
-/// that is written each time is one more page of each commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Part {
-    pub(crate) id: i64,
-    pub(crate) leader_epoch: LeaderEpoch,
-    pub(crate) log_start: Offset,
-    pub(crate) log_end: Offset,
-    pub(crate) high_watermark: Offset,
-    pub(crate) bytes: i64,
-    /// Writes since its row was written.
-    pub(crate) unsaved: u32,
+/// One stored replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Part {
+    /// A log that starts over gets a new one.
+    pub(super) id: i64,
+    pub(super) leader_epoch: LeaderEpoch,
+    pub(super) log_start: Offset,
+    pub(super) log_end: Offset,
+    pub(super) high_watermark: Offset,
+    /// The bytes of its extents.
+    pub(super) bytes: u64,
+    /// The log end in its row. Appends to the head leave the row behind, because it would be one more page of each commit.
+    pub(super) saved_end: Offset,
+    /// Whether its row is behind.
+    pub(super) is_unsaved: bool,
 }
 
-/// All replicas and what is still to be cleared away. A transaction works on a copy of what it touches, see [`Pending`].
+/// A replica and its batches in the head. They are the end of the log; everything before them is in segments.
 #[derive(Debug, Default)]
-pub(crate) struct Parts {
-    pub(crate) live: BTreeMap<TopicPartition, Part>,
-    /// Rows whose batches may go, all of them.
-    pub(crate) dropped: BTreeSet<i64>,
-    /// Replicas with whole batches below their log start.
-    pub(crate) trimmed: BTreeSet<TopicPartition>,
-    /// No row has had this number or a higher one while its batches are still there.
-    pub(crate) next_id: i64,
+pub(super) struct Log {
+    pub(super) part: Part,
+    pub(super) rows: VecDeque<Arc<HeadRow>>,
+    /// The stored bytes of `rows`.
+    pub(super) head_bytes: u64,
+}
+
+pub(super) type Logs = BTreeMap<TopicPartition, Log>;
+
+impl Log {
+    pub(super) fn head_start(&self) -> Offset {
+        self.rows.front().map_or(self.part.log_end, |first| first.row.header.base)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.part.bytes + self.head_bytes
+    }
+
+    /// Returns the head's batches that overlap `wanted`, up to the one that reaches `bytes_max`.
+    pub(super) fn head_rows(&self, wanted: Range<Offset>, bytes_max: u64) -> Vec<Row> {
+        let first = self.rows.partition_point(|stored| stored.row.header.end() <= wanted.start);
+        let mut bytes = 0;
+        let fits = |row: &&Row| {
+            let has_space = bytes == 0 || bytes < bytes_max;
+            bytes += row.bytes;
+            has_space && row.header.base < wanted.end
+        };
+        self.rows.range(first..).map(|stored| &stored.row).take_while(fits).cloned().collect()
+    }
 }
 
 /// Writes the replica's row.
-pub(crate) fn save(
-    connection: &Connection,
-    partition: TopicPartition,
-    part: &mut Part,
-) -> rusqlite::Result<()> {
-    part.unsaved = 0;
-    connection
-        .prepare_cached(
-            "INSERT INTO part(id, topic_id, no, leader_epoch, log_start, log_end, hw, bytes)
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)
-             ON CONFLICT(id) DO UPDATE SET leader_epoch = excluded.leader_epoch, log_start = excluded.log_start,
-                 log_end = excluded.log_end, hw = excluded.hw, bytes = excluded.bytes",
-        )?
-        .execute(params![
-            part.id,
-            partition.topic.0.as_bytes(),
-            partition.partition,
-            part.leader_epoch.0,
-            integer(part.log_start),
-            integer(part.log_end),
-            integer(part.high_watermark.min(OFFSET_END)),
-            part.bytes,
-        ])?;
+pub(super) fn save(sql: &Connection, partition: TopicPartition, part: &mut Part) -> rusqlite::Result<()> {
+    (part.saved_end, part.is_unsaved) = (part.log_end, false);
+    sql.prepare_cached(
+        "INSERT INTO part(id, topic_id, no, leader_epoch, log_start, log_end, hw, bytes)
+         VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)
+         ON CONFLICT(id) DO UPDATE SET leader_epoch = excluded.leader_epoch, log_start = excluded.log_start,
+             log_end = excluded.log_end, hw = excluded.hw, bytes = excluded.bytes",
+    )?
+    .execute(params![
+        part.id,
+        partition.topic.0.as_bytes(),
+        partition.partition,
+        part.leader_epoch.0,
+        integer(part.log_start),
+        integer(part.log_end),
+        integer(part.high_watermark.min(OFFSET_END)),
+        integer(part.bytes),
+    ])?;
     Ok(())
 }
 
+/// Reads the rows of all replicas.
+pub(super) fn load(sql: &Connection) -> rusqlite::Result<Logs> {
+    let mut statement =
+        sql.prepare("SELECT topic_id, no, id, leader_epoch, log_start, log_end, hw, bytes FROM part")?;
+    let rows = statement.query_map([], |row| {
+        let part = Part {
+            id: row.get(2)?,
+            leader_epoch: LeaderEpoch(row.get(3)?),
+            log_start: unsigned(row, 4)?,
+            log_end: unsigned(row, 5)?,
+            high_watermark: unsigned(row, 6)?,
+            bytes: unsigned(row, 7)?,
+            saved_end: unsigned(row, 5)?,
+            is_unsaved: false,
+        };
+        Ok((partition_at(row, 0)?, Log { part, ..Log::default() }))
+    })?;
+    rows.collect()
+}
+
+/// Reads the columns `topic_id` and `no`.
+pub(super) fn partition_at(row: &rusqlite::Row<'_>, index: usize) -> rusqlite::Result<TopicPartition> {
+    Ok(TopicPartition { topic: TopicId(Uuid::from_bytes(row.get(index)?)), partition: row.get(index + 1)? })
+}
+
 /// Returns the number of a replica's row.
-pub(super) fn part_id(connection: &Connection, partition: TopicPartition) -> rusqlite::Result<Option<i64>> {
-    connection
-        .prepare_cached("SELECT id FROM part WHERE topic_id = ?1 AND no = ?2")?
+pub(super) fn part_id(sql: &Connection, partition: TopicPartition) -> rusqlite::Result<Option<i64>> {
+    sql.prepare_cached("SELECT id FROM part WHERE topic_id = ?1 AND no = ?2")?
         .query_row(params![partition.topic.0.as_bytes(), partition.partition], |row| row.get(0))
         .optional()
 }
 
 /// Reads where each leader's records begin.
-pub(super) fn epochs(connection: &Connection, part: i64) -> rusqlite::Result<Vec<(LeaderEpoch, Offset)>> {
-    let mut statement = connection.prepare_cached(
+pub(super) fn epochs(sql: &Connection, part: i64) -> rusqlite::Result<Vec<(LeaderEpoch, Offset)>> {
+    let mut statement = sql.prepare_cached(
         "SELECT leader_epoch, start_offset FROM epoch WHERE part = ?1 ORDER BY leader_epoch",
     )?;
-    let rows = statement.query_map([part], |row| {
-        let start: i64 = row.get(1)?;
-        let start = u64::try_from(start).map_err(|_| rusqlite::Error::IntegralValueOutOfRange(1, start))?;
-        Ok((LeaderEpoch(row.get(0)?), start))
-    })?;
-    rows.collect()
+    statement.query_map([part], |row| Ok((LeaderEpoch(row.get(0)?), unsigned(row, 1)?)))?.collect()
 }

@@ -1,28 +1,23 @@
-//! Reading: a few read-only connections on blocking threads. None holds a view of the file for longer than a page of results, so
-//! that the write-ahead log can be begun anew.
+//! Reading: a few read-only connections on blocking threads. None holds a snapshot of `pubsub.sqlite` for longer than a query, so
+//! that the write-ahead log can be restarted.
 
-use super::compaction::Clean;
-use super::log::{batch_id, batch_of, last_before};
-use super::parts::part_id;
-use super::retention::{Expired, Kept};
-use super::schema::{OFFSET_END, open_reader};
-use super::seal::Sealer;
-use super::{OpenError, StoreError};
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use super::error::{OpenError, StoreError};
+use super::row::Row;
+use super::scan::Scan;
+use super::schema::open_reader;
+use super::shared::Shared;
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::STORE_READERS;
 use pubsub_core::record::{Batch, BatchError};
-use rusqlite::{Connection, params};
-use std::collections::{BTreeMap, BTreeSet};
+use rusqlite::Connection;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
-/// The batches that overlap `[from, end)`, oldest first. The last batch that begins at or below `from` is where to start.
-const READ: &str = "SELECT b.id, b.count, b.leader_epoch, b.base_ts, b.max_ts, b.crc, b.seal, b.data
-    FROM part p JOIN batch b ON b.id < (p.id << 40 | ?4) AND b.id >= coalesce(
-        (SELECT max(id) FROM batch WHERE id >= p.id << 40 AND id <= (p.id << 40 | max(?3, p.log_start))), p.id << 40)
-    WHERE p.topic_id = ?1 AND p.no = ?2 AND (b.id & 1099511627775) + b.count > max(?3, p.log_start) ORDER BY b.id";
+/// So many uncompressed bytes of the head are checked faster than another thread is woken.
+const INLINE_BYTES_MAX: u64 = 128 << 10;
+/// What is copied out of a segment while it is locked.
+const STEP_BYTES_MAX: u64 = 1 << 20;
 
 /// How batches are wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,35 +28,36 @@ pub(crate) enum Form {
     Plain,
 }
 
-/// Batches counted in one go.
-const COUNT_BATCHES_MAX: i64 = 10_000;
-
 /// The pool. Cloning shares it.
 #[derive(Clone)]
-pub(crate) struct Readers {
-    path: PathBuf,
+pub(super) struct Readers {
+    shared: Arc<Shared>,
     idle: Arc<Mutex<Vec<Connection>>>,
     permits: Arc<Semaphore>,
-    sealer: Arc<Sealer>,
 }
 
 impl Readers {
-    pub(crate) fn open(path: &Path, sealer: Arc<Sealer>) -> Result<Self, OpenError> {
-        let idle = (0..STORE_READERS).map(|_| open_reader(path)).collect::<Result<Vec<_>, _>>()?;
-        let permits = Arc::new(Semaphore::new(STORE_READERS));
-        Ok(Self { path: path.to_owned(), idle: Arc::new(Mutex::new(idle)), permits, sealer })
+    pub(super) fn open(shared: Arc<Shared>) -> Result<Self, OpenError> {
+        let idle = (0..STORE_READERS)
+            .map(|_| open_reader(&shared.segments.paths.records))
+            .collect::<Result<_, _>>()?;
+        Ok(Self {
+            shared,
+            idle: Arc::new(Mutex::new(idle)),
+            permits: Arc::new(Semaphore::new(STORE_READERS)),
+        })
     }
 
     /// Ends all reading; connections in use are closed when their reader is done.
-    pub(crate) fn close(&self) {
+    pub(super) fn close(&self) {
         self.permits.close();
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     /// Runs `work` on a blocking thread with a connection of the pool.
-    async fn with<T: Send + 'static>(
+    pub(super) async fn with<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Connection) -> Result<T, StoreError> + Send + 'static,
+        work: impl FnOnce(&Shared, &Connection) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let permit = Arc::clone(&self.permits).acquire_owned().await.map_err(|_| StoreError::Closed)?;
         let pool = self.clone();
@@ -70,9 +66,9 @@ impl Readers {
             // A reader that panicked took its connection with it.
             let connection = match idle {
                 Some(connection) => connection,
-                None => open_reader(&pool.path).map_err(|_| StoreError::Closed)?,
+                None => open_reader(&pool.shared.segments.paths.records).map_err(|_| StoreError::Closed)?,
             };
-            let result = work(&connection);
+            let result = work(&pool.shared, &connection);
             if !pool.permits.is_closed() {
                 pool.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
             }
@@ -82,161 +78,99 @@ impl Readers {
         reading.await.unwrap_or(Err(StoreError::Closed))
     }
 
-    pub(crate) async fn read(
+    pub(super) async fn read(
         &self,
         partition: TopicPartition,
-        from: Offset,
-        end: Offset,
+        wanted: Range<Offset>,
         (bytes_max, form): (usize, Form),
     ) -> Result<Vec<Batch>, StoreError> {
-        let sealer = Arc::clone(&self.sealer);
-        self.with(move |connection| read(connection, &sealer, partition, from..end, (bytes_max, form))).await
-    }
-
-    pub(crate) async fn expired(&self, partition: TopicPartition, kept: Kept) -> Result<Expired, StoreError> {
-        self.with(move |connection| Ok(super::retention::expired(connection, partition, kept)?)).await
-    }
-
-    pub(crate) async fn epochs(
-        &self,
-        partition: TopicPartition,
-    ) -> Result<Vec<(LeaderEpoch, Offset)>, StoreError> {
-        self.with(move |connection| match part_id(connection, partition)? {
-            Some(part) => Ok(super::parts::epochs(connection, part)?),
-            None => Err(StoreError::UnknownPartition { partition }),
+        let mut page = Page { partition, wanted, form, bytes_max, bytes: 0, batches: Vec::new() };
+        if let Some(rows) = self.few_head_rows(&page) {
+            tokio::task::coop::consume_budget().await;
+            let filled = page.add(&self.shared, &rows).map(drop);
+            return page.finish(filled);
+        }
+        self.with(move |shared, sql| {
+            let filled = page.fill(shared, sql);
+            page.finish(filled)
         })
         .await
     }
 
-    pub(crate) async fn clean(
-        &self,
-        partition: TopicPartition,
-    ) -> Result<(Clean, BTreeSet<Offset>), StoreError> {
-        self.with(move |connection| Ok(super::compaction::clean(connection, partition)?)).await
-    }
-
-    pub(crate) async fn sizes(&self) -> Result<BTreeMap<TopicPartition, u64>, StoreError> {
-        self.with(|connection| Ok(super::sizes::sizes(connection)?)).await
-    }
-
-    /// Counts batches stored without a seal. They lie at the beginning of each log, so only they are looked at.
-    pub(crate) async fn plaintext_batches(&self) -> Result<u64, StoreError> {
-        let parts: Vec<i64> = self
-            .with(|connection| {
-                let mut statement = connection.prepare_cached("SELECT id FROM part")?;
-                Ok(statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?)
-            })
-            .await?;
-        let mut count = 0;
-        for part in parts {
-            let mut next = Some(batch_id(part, 0));
-            while let Some(from) = next {
-                let found = self.with(move |connection| Ok(plaintext_of(connection, part, from)?)).await?;
-                count += found.0;
-                next = found.1;
-            }
-        }
-        Ok(count)
+    /// Returns all rows of a page, if they are in the head and cheap to open.
+    fn few_head_rows(&self, page: &Page) -> Option<Vec<Row>> {
+        let logs = self.shared.logs();
+        let log = logs.get(&page.partition).filter(|_| !self.permits.is_closed())?;
+        let from =
+            Some(page.wanted.start.max(log.part.log_start)).filter(|from| *from >= log.head_start())?;
+        let rows = log.head_rows(from..page.wanted.end, INLINE_BYTES_MAX.min(page.bytes_max as u64));
+        let is_cheap = rows.iter().map(|row| row.bytes).sum::<u64>() < INLINE_BYTES_MAX
+            && rows.iter().all(|row| row.flags == 0 || page.form == Form::Stored);
+        is_cheap.then_some(rows)
     }
 }
 
-/// Counts unsealed batches from an id on, up to the first sealed one, and returns where to go on.
-fn plaintext_of(connection: &Connection, part: i64, from: i64) -> rusqlite::Result<(u64, Option<i64>)> {
-    let mut statement = connection.prepare_cached(
-        "SELECT id, seal IS NULL FROM batch WHERE id >= ?1 AND id < ?2 ORDER BY id LIMIT ?3",
-    )?;
-    let mut rows = statement.query([from, batch_id(part + 1, 0), COUNT_BATCHES_MAX])?;
-    let (mut count, mut next) = (0, None);
-    while let Some(row) = rows.next()? {
-        if !row.get::<_, bool>(1)? {
-            return Ok((count, None));
-        }
-        count += 1;
-        next = Some(row.get::<_, i64>(0)? + 1);
-    }
-    Ok((count, next))
-}
-
-fn read(
-    connection: &Connection,
-    sealer: &Sealer,
+/// The result of a read while it grows.
+struct Page {
     partition: TopicPartition,
     wanted: Range<Offset>,
-    limits: (usize, Form),
-) -> Result<Vec<Batch>, StoreError> {
-    let (mut batches, from) = (Vec::new(), wanted.start);
-    match fill(&mut batches, connection, sealer, partition, wanted, limits) {
-        // What lies before the damage is whole; the next read begins at the damage and says so.
-        Err(error) if error.is_damage() && !batches.is_empty() => {}
-        Err(StoreError::Sqlite(error)) if StoreError::is_damage_of_file(&error) => {
-            return Err(damaged(connection, partition, from, &error));
-        }
-        other => other?,
-    }
-    if batches.is_empty() && !is_stored(connection, partition)? {
-        return Err(StoreError::UnknownPartition { partition });
-    }
-    Ok(batches)
+    form: Form,
+    bytes_max: usize,
+    bytes: usize,
+    batches: Vec<Batch>,
 }
 
-/// Names the batch that holds `from`, or would: SQLite does not say which it could not read.
-fn damaged(
-    connection: &Connection,
-    partition: TopicPartition,
-    from: Offset,
-    error: &rusqlite::Error,
-) -> StoreError {
-    let holder = || -> rusqlite::Result<Option<Offset>> {
-        let Some(part) = part_id(connection, partition)? else { return Ok(None) };
-        let last = last_before(connection, part, from.min(OFFSET_END - 2) + 1)?;
-        Ok(last.filter(|(base, count)| base + u64::from(*count) > from).map(|(base, _)| base))
-    };
-    // Where not even that can be read, the place that was asked for must do.
-    let base_offset = holder().ok().flatten().unwrap_or(from);
-    StoreError::Corrupt { partition, base_offset, detail: format!("it can't be read from the disk: {error}") }
-}
-
-fn fill(
-    batches: &mut Vec<Batch>,
-    connection: &Connection,
-    sealer: &Sealer,
-    partition: TopicPartition,
-    wanted: Range<Offset>,
-    (bytes_max, form): (usize, Form),
-) -> Result<(), StoreError> {
-    let clamp = |offset: Offset| i64::try_from(offset.min(OFFSET_END - 1)).expect("below 2^40");
-    let topic = partition.topic.0.as_bytes();
-    let mut statement = connection.prepare_cached(READ)?;
-    let mut rows =
-        statement.query(params![topic, partition.partition, clamp(wanted.start), clamp(wanted.end)])?;
-    let mut bytes = 0;
-    while let Some(row) = rows.next()? {
-        let stored = batch_of(row, partition, sealer)?;
-        let base_offset = stored.base_offset();
-        let damaged =
-            |error: BatchError| StoreError::Corrupt { partition, base_offset, detail: error.to_string() };
-        // Where compaction left nothing, there is no part, and the next record is looked for.
-        let parts = match form {
-            Form::Stored => vec![stored],
-            Form::Plain => stored.dense_in(wanted.clone(), bytes_max).map_err(damaged)?,
-        };
-        for batch in parts {
-            let length = batch.bytes().len();
-            if !batches.is_empty() && bytes + length > bytes_max {
+impl Page {
+    fn fill(&mut self, shared: &Shared, sql: &Connection) -> Result<(), StoreError> {
+        let mut scan = Scan::new(shared, sql, self.partition, self.wanted.clone());
+        loop {
+            let space = (self.bytes_max - self.bytes) as u64;
+            let rows = scan.next(space.min(STEP_BYTES_MAX), !self.batches.is_empty())?;
+            if rows.is_empty() || !self.add(shared, &rows)? {
                 return Ok(());
             }
-            bytes += length;
-            batches.push(batch);
-            if bytes >= bytes_max {
+            // A further batch of that size would be read in vain.
+            if let (Form::Stored, Some(last)) = (self.form, self.batches.last())
+                && last.bytes().len() as u64 > INLINE_BYTES_MAX
+                && self.bytes + last.bytes().len() > self.bytes_max
+            {
                 return Ok(());
             }
         }
     }
-    Ok(())
-}
 
-fn is_stored(connection: &Connection, partition: TopicPartition) -> rusqlite::Result<bool> {
-    connection
-        .prepare_cached("SELECT EXISTS(SELECT 1 FROM part WHERE topic_id = ?1 AND no = ?2)")?
-        .query_row(params![partition.topic.0.as_bytes(), partition.partition], |row| row.get(0))
+    /// Adds rows, and returns whether there is space for more.
+    fn add(&mut self, shared: &Shared, rows: &[Row]) -> Result<bool, StoreError> {
+        for row in rows {
+            let (partition, base_offset) = (self.partition, row.header.base);
+            let stored = row.open(partition, &shared.sealer)?;
+            let corrupt =
+                |error: BatchError| StoreError::Corrupt { partition, base_offset, detail: error.to_string() };
+            // Where compaction left nothing, there is no part, and the next record is looked for.
+            let parts = match self.form {
+                Form::Stored => vec![stored],
+                Form::Plain => stored.dense_in(self.wanted.clone(), self.bytes_max).map_err(corrupt)?,
+            };
+            for batch in parts {
+                let length = batch.bytes().len();
+                if !self.batches.is_empty() && self.bytes + length > self.bytes_max {
+                    return Ok(false);
+                }
+                self.bytes += length;
+                self.batches.push(batch);
+                if self.bytes >= self.bytes_max {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn finish(self, filled: Result<(), StoreError>) -> Result<Vec<Batch>, StoreError> {
+        match filled {
+            // What lies before a corrupt batch is intact; the next read begins at that batch and reports it.
+            Err(error) if self.batches.is_empty() || !error.is_damage() => Err(error),
+            _ => Ok(self.batches),
+        }
+    }
 }

@@ -1,137 +1,168 @@
-//! What a start finds on disk, and the cheap checks that it is whole.
+//! What a start finds on disk, and the cheap checks that it is complete. Segments are not read; their batches are checked when
+//! they are served.
 
-use super::log::{BATCH_COLUMNS, batch_id, batch_of, last_before};
-use super::parts::{Part, Parts, epochs};
-use super::schema::OFFSET_END;
-use super::seal::Sealer;
-use super::{OpenError, StoreError, producers};
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicPartition};
+use super::catalog;
+use super::error::{OpenError, StoreError};
+use super::head::Head;
+use super::numbers::integer;
+use super::parts::{self, Log, Logs, epochs};
+use super::producers::Update;
+use super::schema;
+use super::segment::Segments;
+use super::shared::Shared;
+use super::volume::{io, sync_directory};
+use pubsub_core::ids::TopicPartition;
 use pubsub_core::partition::StoredReplica;
-use rusqlite::{Connection, OptionalExtension};
-use std::path::Path;
-use uuid::Uuid;
+use rusqlite::Connection;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
-/// Reads back all replicas. Checks that each log's last batch opens and ends at the log end, and that a batch holds the
-/// log start; batches between are checked when they are read.
-///
-/// # Errors
-/// [`OpenError::Damaged`] naming the replica, or SQLite's own.
-pub(crate) fn recover(
-    connection: &Connection,
-    path: &Path,
-    sealer: &Sealer,
-) -> Result<(Parts, Vec<StoredReplica>), OpenError> {
-    let failed = |source| OpenError::sqlite(path, source);
-    let mut parts = stored_parts(connection).map_err(failed)?;
-    let mut replicas = Vec::with_capacity(parts.live.len());
-    for (partition, part) in &mut parts.live {
-        catch_up(connection, part).map_err(failed)?;
-        check_log(connection, *partition, part, sealer).map_err(|error| match error {
-            StoreError::Sqlite(source) => OpenError::sqlite(path, source),
-            other => {
-                OpenError::Damaged { path: path.to_owned(), partition: *partition, detail: other.to_string() }
-            }
-        })?;
-        replicas.push(StoredReplica {
-            partition: *partition,
-            leader_epoch: part.leader_epoch,
-            log_start: part.log_start,
-            log_end: part.log_end,
-            high_watermark: part.high_watermark,
-            epochs: epochs(connection, part.id).map_err(failed)?,
-            producers: producers::stored(connection, part.id).map_err(failed)?,
-        });
-        if has_leftovers(connection, part).map_err(failed)? {
-            parts.trimmed.insert(*partition);
-        }
-    }
-    Ok((parts, replicas))
+/// What the committer starts with; see its fields.
+#[derive(Default)]
+pub(super) struct Found {
+    pub(super) head: Head,
+    pub(super) next_part: i64,
+    pub(super) dead: Vec<(i64, u64)>,
+    pub(super) unsaved: BTreeSet<TopicPartition>,
+    pub(super) trimmed: BTreeSet<TopicPartition>,
 }
 
-fn stored_parts(connection: &Connection) -> rusqlite::Result<Parts> {
-    let mut parts = Parts::default();
-    let mut statement = connection
-        .prepare("SELECT topic_id, no, id, leader_epoch, log_start, log_end, hw, bytes FROM part")?;
-    let rows = statement.query_map([], |row| {
-        let topic = TopicId(Uuid::from_bytes(row.get(0)?));
-        let offset = |index: usize| -> rusqlite::Result<Offset> {
-            let value: i64 = row.get(index)?;
-            u64::try_from(value).map_err(|_| rusqlite::Error::IntegralValueOutOfRange(index, value))
-        };
-        let part = Part {
-            id: row.get(2)?,
-            leader_epoch: LeaderEpoch(row.get(3)?),
-            log_start: offset(4)?,
-            log_end: offset(5)?,
-            high_watermark: offset(6)?,
-            bytes: row.get(7)?,
-            unsaved: 0,
-        };
-        Ok((TopicPartition { topic, partition: row.get(1)? }, part))
-    })?;
-    parts.live = rows.collect::<rusqlite::Result<_>>()?;
-    let mut statement = connection.prepare("SELECT part FROM dropped")?;
-    parts.dropped = statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
-    parts.next_id = connection.query_row(
-        "SELECT 1 + max(coalesce((SELECT max(id) FROM part), 0), coalesce((SELECT max(part) FROM dropped), 0),
-             coalesce((SELECT max(id) >> 40 FROM batch), 0))",
+/// Reads the replicas and the head.
+pub(super) fn load(sql: &Connection) -> rusqlite::Result<(Logs, Found)> {
+    let sql = sql.unchecked_transaction()?;
+    let (mut logs, mut found) = (parts::load(&sql)?, Found::default());
+    let mut last_part: i64 = sql.query_row(
+        "SELECT max(coalesce((SELECT max(id) FROM part), 0), coalesce((SELECT max(part) FROM dropped), 0))",
         [],
         |row| row.get(0),
     )?;
-    Ok(parts)
-}
-
-/// Adds the batches that were written since the replica's row was.
-fn catch_up(connection: &Connection, part: &mut Part) -> rusqlite::Result<()> {
-    let since = [batch_id(part.id, part.log_end), batch_id(part.id + 1, 0)];
-    let (newer, bytes): (u32, i64) = connection
-        .prepare_cached(
-            "SELECT count(*), coalesce(sum(length(data)), 0) FROM batch WHERE id >= ?1 AND id < ?2",
-        )?
-        .query_row(since, |row| Ok((row.get(0)?, row.get(1)?)))?;
-    if let (1.., Some((base, count))) = (newer, last_before(connection, part.id, OFFSET_END - 1)?) {
-        (part.log_end, part.unsaved) = (base + u64::from(count), newer);
-        part.bytes += bytes;
+    let mut by_id: HashMap<i64, &mut Log> = logs.values_mut().map(|log| (log.part.id, log)).collect();
+    found.head = Head::load(&sql, |part, stored| {
+        last_part = last_part.max(part);
+        match by_id.get_mut(&part).filter(|log| stored.row.header.end() > log.part.log_start) {
+            Some(log) => {
+                log.head_bytes += stored.row.bytes;
+                log.part.log_end = log.part.log_end.max(stored.row.header.end());
+                log.rows.push_back(Arc::new(stored));
+            }
+            None => found.dead.push((stored.id, stored.weight())),
+        }
+    })?;
+    found.next_part = last_part + 1;
+    for (partition, log) in &mut logs {
+        log.rows.make_contiguous().sort_unstable_by_key(|stored| stored.row.header.base);
+        log.part.is_unsaved = log.part.log_end > log.part.saved_end;
+        found.unsaved.extend(log.part.is_unsaved.then_some(*partition));
+        found.trimmed.extend((log.part.bytes > 0 && log.part.log_start > 0).then_some(*partition));
     }
-    Ok(())
+    Ok((logs, found))
 }
 
-/// Returns whether the log's first batch lies below the log start: a trim that was not finished.
-fn has_leftovers(connection: &Connection, part: &Part) -> rusqlite::Result<bool> {
-    let ids = [batch_id(part.id, 0), batch_id(part.id, part.log_start)];
-    connection
-        .prepare_cached(
-            "SELECT EXISTS(SELECT 1 FROM (SELECT id + count AS end FROM batch WHERE id >= ?1 AND id < ?2
-                 ORDER BY id LIMIT 1) WHERE end <= ?2)",
-        )?
-        .query_row(ids, |row| row.get(0))
+/// Checks each log, and returns the replicas.
+///
+/// # Errors
+/// [`OpenError::Damaged`] naming the replica, or SQLite's own.
+pub(super) fn replicas(shared: &Shared, sql: &Connection) -> Result<Vec<StoredReplica>, OpenError> {
+    let path = &shared.segments.paths.records;
+    let sql = sql.unchecked_transaction().map_err(|source| OpenError::sqlite(path, source))?;
+    let replica = |partition: TopicPartition, log: &Log| {
+        check_log(shared, &sql, partition, log)?;
+        let unsaved = log.rows.iter().filter(|stored| stored.row.header.base >= log.part.saved_end);
+        Ok(StoredReplica {
+            partition,
+            leader_epoch: log.part.leader_epoch,
+            log_start: log.part.log_start,
+            log_end: log.part.log_end,
+            high_watermark: log.part.high_watermark,
+            epochs: epochs(&sql, log.part.id)?,
+            producers: Update::of(unsaved.map(|stored| &**stored)).stored(&sql, log.part.id)?,
+        })
+    };
+    let logs = shared.logs();
+    let replicas = logs.iter().map(|(partition, log)| {
+        replica(*partition, log).map_err(|error| match error {
+            StoreError::Sqlite(source) => OpenError::sqlite(path, source),
+            other => {
+                OpenError::Damaged { path: path.clone(), partition: *partition, detail: other.to_string() }
+            }
+        })
+    });
+    replicas.collect()
 }
 
+/// Checks that the extents and the head reach from the log start to the log end, and that the head's last batch opens.
 fn check_log(
-    connection: &Connection,
+    shared: &Shared,
+    sql: &Connection,
     partition: TopicPartition,
-    part: &Part,
-    sealer: &Sealer,
+    log: &Log,
 ) -> Result<(), StoreError> {
     let misfit = |detail: String| Err(StoreError::Misfit { partition, detail });
-    let sql =
-        format!("SELECT {BATCH_COLUMNS} FROM batch WHERE id >= ?1 AND id < ?2 ORDER BY id DESC LIMIT 1");
-    let range = [batch_id(part.id, 0), batch_id(part.id + 1, 0)];
-    let last = connection
-        .prepare_cached(&sql)?
-        .query_row(range, |row| Ok(batch_of(row, partition, sealer)))
-        .optional()?
-        .transpose()?;
-    // Batches below the log start may not be cleared away yet; they say nothing about an empty log.
-    let end = last.map_or(part.log_start, |batch| batch.end_offset().max(part.log_start));
-    if end != part.log_end || part.log_start > part.log_end {
-        return misfit(format!("its last batch ends at {end}, the log should end at {}", part.log_end));
+    let (id, log_start, log_end) = (log.part.id, log.part.log_start, log.part.log_end);
+    let (start, mut end) = match catalog::extent_at(sql, id, log_start)? {
+        Some(first) => (first.start, catalog::end_of(sql, id)?.unwrap_or(first.end)),
+        None if log.rows.is_empty() => (log_start, log_start),
+        None => (log.head_start(), log.head_start()),
+    };
+    if start > log_start {
+        return misfit(format!("no batch holds the log start {log_start}"));
     }
-    if part.log_start < part.log_end {
-        let first = last_before(connection, part.id, part.log_start + 1)?;
-        if first.is_none_or(|(base, count)| base + u64::from(count) <= part.log_start) {
-            return misfit(format!("no batch holds the log start {}", part.log_start));
+    for stored in &log.rows {
+        if stored.row.header.base != end {
+            return misfit(format!(
+                "a batch ends at {end}, and the next one begins at {}",
+                stored.row.header.base
+            ));
+        }
+        end = stored.row.header.end();
+    }
+    if end != log_end {
+        return misfit(format!("its last batch ends at {end}, the log should end at {log_end}"));
+    }
+    log.rows.back().map_or(Ok(()), |last| last.row.open(partition, &shared.sealer).map(drop))
+}
+
+/// Checks that the segment files are those of the catalog, and rolls interrupted appends back. Deletes no segment.
+///
+/// # Errors
+/// [`OpenError::OtherTimes`] for a file that the catalog does not know, [`OpenError::Meta`] for one that is missing or too short.
+pub(super) fn check_segments(segments: &Segments, sql: &Connection) -> Result<(), OpenError> {
+    let paths = &segments.paths;
+    let failed = |source| OpenError::sqlite(&paths.records, source);
+    let mut files = paths.segment_files()?;
+    for entry in catalog::segments(sql, None).map_err(failed)? {
+        let (path, is_listed) = (paths.segment(entry.id), files.remove(&entry.id));
+        if entry.live_bytes == 0 {
+            continue;
+        }
+        let corrupt = |detail: &str| OpenError::Meta { path: path.clone(), detail: detail.to_owned() };
+        if !is_listed {
+            return Err(corrupt("the file is missing; restore it if you can"));
+        }
+        if paths.segment_journal(entry.id).exists() {
+            segments
+                .with(entry.id, schema::finish_segment)
+                .map_err(|source| OpenError::sqlite(&path, source))?;
+            // A journal that came back after a power loss could undo what is noted below.
+            sync_directory(&paths.segments).map_err(io("sync", &paths.segments))?;
+        }
+        let length = std::fs::metadata(&path).map_or(0, |found| found.len());
+        if length < entry.file_bytes {
+            return Err(corrupt(&format!("it has {length} bytes, but {} were written", entry.file_bytes)));
+        }
+        if length > entry.file_bytes {
+            // An append was synced but never committed. On a full disk, the next start notes that.
+            let note = "UPDATE segment SET file_bytes = ?2, dead_since = coalesce(dead_since, unixepoch()) WHERE id = ?1";
+            match sql.execute(note, [entry.id, integer(length)]) {
+                Err(error) if !super::error::is_full(&error) => return Err(failed(error)),
+                _ => {}
+            }
         }
     }
-    Ok(())
+    match files.first() {
+        Some(unknown) => {
+            Err(OpenError::OtherTimes { meta: paths.segment(*unknown), records: paths.records.clone() })
+        }
+        None => Ok(()),
+    }
 }

@@ -1,12 +1,20 @@
-//! What of a log is more, or older, than its topic keeps. Only row headers are read, never records.
+//! What of a log is more, or older, than its topic keeps. Whole extents are judged by the catalog; only the one in which the limit
+//! falls is looked into, and only its row headers are read.
 
-use super::log::batch_id;
-use super::numbers::integer;
+use super::catalog::{self, Extent};
+use super::error::StoreError;
+use super::numbers::unsigned;
+use super::parts::Log;
+use super::row::Row;
+use super::segment::Columns;
+use super::shared::Shared;
 use pubsub_core::ids::{Offset, TopicPartition};
-use rusqlite::{Connection, OptionalExtension, params};
+use rusqlite::{Connection, OptionalExtension};
 
-/// Batches looked at in one go; the next look goes on behind them.
-const LOOK_BATCHES_MAX: i64 = 10_000;
+/// Extents and batches that are judged in one go; the next look goes on behind them.
+const STEPS_MAX: usize = 100_000;
+/// An extent is deleted whole, and so a little late, if it is less than this fraction of what is kept.
+pub(crate) const SLACK_FRACTION: i64 = 100;
 
 /// What a topic keeps of each partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,6 +23,8 @@ pub(crate) struct Kept {
     pub(crate) bytes: Option<u64>,
     /// Batches whose newest record is not older than this, ms since 1970.
     pub(crate) since_ms: Option<i64>,
+    /// How much longer a batch may stay so that its extent need not be split, ms.
+    pub(crate) slack_ms: i64,
 }
 
 /// What a look at a log found.
@@ -22,76 +32,128 @@ pub(crate) struct Kept {
 pub(crate) struct Expired {
     /// Where the log should start, if later than it does.
     pub(crate) to: Option<Offset>,
-    /// Timestamp of the newest record of the oldest batch that stays, ms since 1970; `None` if none stays or the look ended
-    /// before it.
+    /// Nothing more expires by age until records of this time do, ms since 1970; `None` if none stays or the look ended early.
     pub(crate) oldest_ms: Option<i64>,
 }
 
-/// Looks from the log start on for the first batch that stays.
+/// A look from a log's start on for the first batch that stays.
+struct Look {
+    kept: Kept,
+    log_start: Offset,
+    log_end: Offset,
+    /// The bytes from the next batch to the log's end.
+    bytes: u64,
+    steps: usize,
+    found: Expired,
+}
+
+impl Look {
+    fn new(log: &Log, kept: Kept) -> Self {
+        let (log_start, log_end) = (log.part.log_start, log.part.log_end);
+        Self { kept, log_start, log_end, bytes: log.bytes(), steps: 0, found: Expired::default() }
+    }
+
+    fn is_over(&self) -> bool {
+        self.found.oldest_ms.is_some() || self.steps >= STEPS_MAX
+    }
+
+    fn is_too_large(&self, bytes: u64) -> bool {
+        self.kept.bytes.is_some_and(|bytes_max| bytes > bytes_max)
+    }
+
+    fn is_too_old(&self, timestamp_ms: i64) -> bool {
+        self.kept.since_ms.is_some_and(|since_ms| timestamp_ms < since_ms)
+    }
+
+    fn pass(&mut self, end: Offset, bytes: u64) {
+        (self.bytes, self.steps) = (self.bytes.saturating_sub(bytes), self.steps + 1);
+        self.found.to = Some(end).filter(|end| *end > self.log_start);
+    }
+
+    /// Judges a batch, and returns whether the look goes on.
+    fn batch(&mut self, row: &Row) -> bool {
+        let end = row.header.end();
+        let is_surplus = self.is_too_large(self.bytes) && end < self.log_end;
+        if end <= self.log_start || is_surplus || self.is_too_old(row.header.max_ts) {
+            self.pass(end, row.bytes);
+        } else {
+            self.found.oldest_ms = Some(row.header.max_ts);
+        }
+        !self.is_over()
+    }
+
+    /// Judges a whole extent, and returns false if its batches must be judged one by one.
+    fn extent(&mut self, extent: &Extent) -> bool {
+        let is_surplus = self.is_too_large(self.bytes.saturating_sub(extent.bytes));
+        if extent.end <= self.log_start || is_surplus || self.is_too_old(extent.max_ts) {
+            self.pass(extent.end, extent.bytes);
+            return true;
+        }
+        let is_small =
+            self.kept.bytes.is_some_and(|bytes| extent.bytes <= bytes / SLACK_FRACTION.unsigned_abs());
+        let is_brief = extent.max_ts.saturating_sub(extent.min_ts) <= self.kept.slack_ms;
+        let stays =
+            (is_small || !self.is_too_large(self.bytes)) && (is_brief || !self.is_too_old(extent.min_ts));
+        if stays {
+            self.found.oldest_ms = Some(if is_brief { extent.max_ts } else { extent.min_ts });
+        }
+        stays
+    }
+}
+
+/// Looks at a log that has no extents; `None` if it has some.
+pub(super) fn expired_in_head(shared: &Shared, partition: TopicPartition, kept: Kept) -> Option<Expired> {
+    let logs = shared.logs();
+    let Some(log) = logs.get(&partition) else { return Some(Expired::default()) };
+    (log.part.bytes == 0).then(|| {
+        let mut look = Look::new(log, kept);
+        log.rows.iter().all(|stored| look.batch(&stored.row));
+        look.found
+    })
+}
+
 pub(super) fn expired(
-    connection: &Connection,
+    shared: &Shared,
+    sql: &Connection,
     partition: TopicPartition,
     kept: Kept,
-) -> rusqlite::Result<Expired> {
-    // One state of the file: the writer deletes meanwhile, and what is gone must not be counted as there.
-    let transaction = connection.unchecked_transaction()?;
-    look(&transaction, partition, kept)
-}
-
-fn look(connection: &Connection, partition: TopicPartition, kept: Kept) -> rusqlite::Result<Expired> {
-    let part = connection
-        .prepare_cached("SELECT id, log_start, log_end, bytes FROM part WHERE topic_id = ?1 AND no = ?2")?
-        .query_row(params![partition.topic.0.as_bytes(), partition.partition], |row| {
-            let number = |column| row.get::<_, i64>(column);
-            Ok((number(0)?, number(1)?, number(2)?, number(3)?))
-        })
-        .optional()?;
-    let Some((part, log_start, log_end, bytes)) = part else { return Ok(Expired::default()) };
-    // The row is written now and then only: what came since is counted by itself.
-    let newer: i64 = connection
-        .prepare_cached("SELECT coalesce(sum(length(data)), 0) FROM batch WHERE id >= ?1 AND id < ?2")?
-        .query_row([batch_id(part, 0) | log_end, batch_id(part + 1, 0)], |row| row.get(0))?;
-    let first: i64 = connection
-        .prepare_cached("SELECT coalesce(max(id), ?1) FROM batch WHERE id >= ?1 AND id <= ?2")?
-        .query_row([batch_id(part, 0), batch_id(part, 0) | log_start], |row| row.get(0))?;
-    // Batches before it are deleted bit by bit, and counted until then.
-    let (left, leftover): (i64, i64) = connection
-        .prepare_cached(
-            "SELECT count(*), coalesce(sum(bytes), 0) FROM (SELECT length(data) AS bytes FROM batch
-                 WHERE id >= ?1 AND id < ?2 ORDER BY id LIMIT ?3)",
-        )?
-        .query_row([batch_id(part, 0), first, LOOK_BATCHES_MAX], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    if left == LOOK_BATCHES_MAX {
-        // The writer is busy deleting; the next look finds fewer.
-        return Ok(Expired::default());
-    }
-    walk(connection, (first, batch_id(part + 1, 0)), bytes + newer - leftover, kept)
-}
-
-fn walk(
-    connection: &Connection,
-    (first, end): (i64, i64),
-    mut bytes: i64,
-    kept: Kept,
-) -> rusqlite::Result<Expired> {
-    let bytes_max = kept.bytes.map_or(i64::MAX, |bytes| integer(bytes.min(i64::MAX.unsigned_abs())));
-    let since_ms = kept.since_ms.unwrap_or(i64::MIN);
-    let mut statement = connection.prepare_cached(
-        "SELECT (id & 1099511627775) + count, max_ts, length(data) FROM batch WHERE id >= ?1 AND id < ?2
-         ORDER BY id LIMIT ?3",
-    )?;
-    let mut rows = statement.query([first, end, LOOK_BATCHES_MAX])?;
-    let mut found = Expired::default();
-    while let Some(row) = rows.next()? {
-        let (batch_end, max_ts, length): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        let newest = bytes <= length;
-        let too_many = bytes > bytes_max && !newest;
-        if !too_many && max_ts >= since_ms {
-            found.oldest_ms = Some(max_ts);
-            break;
+) -> Result<Expired, StoreError> {
+    let Some(part) = shared.part(partition) else { return Ok(Expired::default()) };
+    // One state of the catalog: extents are removed meanwhile, and what is gone must not be counted.
+    let sql = sql.unchecked_transaction()?;
+    let mut statement = sql.prepare_cached("SELECT bytes FROM part WHERE id = ?1")?;
+    let extent_bytes = statement.query_row([part.id], |row| unsigned(row, 0)).optional()?;
+    let extents_end = catalog::end_of(&sql, part.id)?.unwrap_or(0);
+    let head_first = |log: &Log| log.rows.partition_point(|stored| stored.row.header.base < extents_end);
+    // Batches that were flushed since that state are not counted, which errs on the side of keeping.
+    let continues =
+        |log: &&Log| log.part.id == part.id && log.head_start() <= extents_end.max(log.part.log_start);
+    let mut look = {
+        let logs = shared.logs();
+        let (Some(log), Some(extent_bytes)) = (logs.get(&partition), extent_bytes) else {
+            return Ok(Expired::default());
+        };
+        let moved: u64 = log.rows.range(..head_first(log)).map(|stored| stored.row.bytes).sum();
+        Look { bytes: extent_bytes + log.head_bytes - moved, ..Look::new(log, kept) }
+    };
+    let mut at = 0;
+    while !look.is_over()
+        && let Some(extent) = catalog::extent_at(&sql, part.id, at)?
+    {
+        if !look.extent(&extent) {
+            shared
+                .segments
+                .walk(partition, &extent, (0..extent.end, Columns::Header), |row| look.batch(&row))?;
         }
-        bytes -= length;
-        found.to = u64::try_from(batch_end).ok();
+        at = extent.end;
     }
-    Ok(found)
+    match shared.logs().get(&partition) {
+        Some(log) if log.part.id != part.id => return Ok(Expired::default()),
+        Some(log) if !continues(&log) => look.found.oldest_ms = None,
+        Some(log) if !look.is_over() => {
+            log.rows.range(head_first(log)..).all(|stored| look.batch(&stored.row));
+        }
+        _ => {}
+    }
+    Ok(look.found)
 }

@@ -1,41 +1,56 @@
-//! The two SQLite files: how they are opened, what they hold, and how an older schema is raised. A newer one is refused.
+//! The SQLite files: how they are opened, what they hold, and how an older schema is raised. A newer one is refused.
 
 mod views;
 
 use super::{OpenError, checkpoint};
+use pubsub_core::ids::StorageId;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, OpenFlags};
 use std::path::Path;
 
-/// Where in a batch's id the partition's row number begins: `part.id << OFFSET_BITS | base_offset`.
-pub(crate) const OFFSET_BITS: u32 = 40;
-/// First offset that no longer fits a batch's id.
-pub(crate) const OFFSET_END: u64 = 1 << OFFSET_BITS;
-/// First partition row number that no longer fits a batch's id (which is a signed 64-bit integer).
-pub(crate) const PART_END: i64 = (1 << (63 - OFFSET_BITS)) - 1;
+/// The first offset that cannot be stored. The ids in a migrated file have 40 bits for it.
+pub(crate) const OFFSET_END: u64 = 1 << 40;
+/// The segment that was `pubsub.sqlite` before its migration.
+pub(super) const MIGRATED: i64 = 0;
+pub(super) const SEGMENT_PAGE_BYTES: u64 = 16 << 10;
+const SEGMENT_APPLICATION_ID: i64 = 0x5053_4253;
+const SEGMENT_VERSION: i64 = 1;
+/// The last version of `pubsub.sqlite` that held all records itself.
+const UNSEGMENTED: usize = 6;
 /// Before this version of SQLite, a checkpoint beside several connections could lose committed pages of the WAL.
 const SQLITE_MIN: i32 = 3_051_003;
 /// Prepared statements kept by each connection; more than this module has.
-const STATEMENTS_MAX: usize = 48;
+const STATEMENTS_MAX: usize = 64;
 
 /// One kind of file.
 pub(crate) struct FileKind {
     application_id: i64,
     /// One step for each version, from an empty file on.
     migrations: &'static [&'static str],
+    /// A file of this version or an older one is raised only to it; see [`super::migrate`].
+    barrier: usize,
     views: fn() -> String,
 }
 
 /// `pubsub.sqlite`.
 pub(crate) const RECORDS: FileKind = FileKind {
     application_id: 0x5053_4252,
-    migrations: &[RECORDS_1, RECORDS_2, RECORDS_3, RECORDS_4, RECORDS_5, RECORDS_6],
+    migrations: &[RECORDS_1, RECORDS_2, RECORDS_3, RECORDS_4, RECORDS_5, RECORDS_6, RECORDS_7],
+    barrier: UNSEGMENTED,
     views: views::records,
+};
+/// `pubsub.sqlite` one version before the last without segments: 0.2.0 creates its views when it raises the version.
+pub(super) const RECORDS_FOR_ROLLBACK: FileKind = FileKind {
+    migrations: RECORDS.migrations.split_at(UNSEGMENTED - 1).0,
+    barrier: 0,
+    views: String::new,
+    ..RECORDS
 };
 /// `meta.sqlite`.
 pub(crate) const META: FileKind = FileKind {
     application_id: 0x5053_424d,
     migrations: &[META_1, META_2, META_3, META_4],
+    barrier: 0,
     views: String::new,
 };
 
@@ -76,6 +91,34 @@ const RECORDS_5: &str = "";
 const RECORDS_6: &str = "
 CREATE TABLE compaction(part INTEGER PRIMARY KEY, clean_end INTEGER NOT NULL, records INTEGER NOT NULL,
     settling_end INTEGER, settling_since INTEGER);
+";
+
+/// The head and the catalog. Only run on a new file.
+const RECORDS_7: &str = "
+DROP TABLE batch;
+ALTER TABLE volume ADD COLUMN head INTEGER NOT NULL DEFAULT 0;
+CREATE TABLE head_0(id INTEGER PRIMARY KEY, part INTEGER NOT NULL, base_offset INTEGER NOT NULL, count INTEGER NOT NULL,
+    leader_epoch INTEGER NOT NULL, base_ts INTEGER NOT NULL, max_ts INTEGER NOT NULL, producer_ts INTEGER NOT NULL,
+    crc INTEGER NOT NULL, flags INTEGER NOT NULL, seal INTEGER, producers BLOB NOT NULL, data BLOB NOT NULL);
+CREATE TABLE head_1(id INTEGER PRIMARY KEY, part INTEGER NOT NULL, base_offset INTEGER NOT NULL, count INTEGER NOT NULL,
+    leader_epoch INTEGER NOT NULL, base_ts INTEGER NOT NULL, max_ts INTEGER NOT NULL, producer_ts INTEGER NOT NULL,
+    crc INTEGER NOT NULL, flags INTEGER NOT NULL, seal INTEGER, producers BLOB NOT NULL, data BLOB NOT NULL);
+CREATE TABLE segment(id INTEGER PRIMARY KEY AUTOINCREMENT, file_bytes INTEGER NOT NULL DEFAULT 0, bytes INTEGER NOT NULL DEFAULT 0,
+    live_bytes INTEGER NOT NULL DEFAULT 0, dead_since INTEGER);
+CREATE TABLE segment_seal(segment INTEGER NOT NULL, seal INTEGER NOT NULL, PRIMARY KEY(segment, seal)) WITHOUT ROWID;
+CREATE TABLE extent(part INTEGER NOT NULL, end_offset INTEGER NOT NULL, start_offset INTEGER NOT NULL, segment INTEGER NOT NULL,
+    first_row INTEGER NOT NULL, bytes INTEGER NOT NULL, min_ts INTEGER NOT NULL, max_ts INTEGER NOT NULL,
+    producer_ts INTEGER NOT NULL, PRIMARY KEY(part, end_offset)) WITHOUT ROWID;
+CREATE INDEX extent_by_segment ON extent(segment);
+";
+
+/// A segment. The broker finds batches by their ids alone; the columns `part` and `base_offset` are for the views.
+const SEGMENT_1: &str = "
+CREATE TABLE volume(storage_id BLOB NOT NULL, segment INTEGER NOT NULL);
+CREATE TABLE part(id INTEGER PRIMARY KEY, topic_id BLOB NOT NULL, no INTEGER NOT NULL, topic TEXT NOT NULL);
+CREATE TABLE batch(id INTEGER PRIMARY KEY, part INTEGER NOT NULL, base_offset INTEGER NOT NULL, count INTEGER NOT NULL,
+    leader_epoch INTEGER NOT NULL, base_ts INTEGER NOT NULL, max_ts INTEGER NOT NULL, crc INTEGER NOT NULL, flags INTEGER NOT NULL,
+    seal INTEGER, data BLOB NOT NULL);
 ";
 
 const META_1: &str = "
@@ -139,12 +182,86 @@ pub(crate) fn open_reader(path: &Path) -> Result<Connection, OpenError> {
         let connection = Connection::open_with_flags(path, flags)?;
         // Not mapped into memory: there a sector that can't be read is a signal that ends the process, and no error.
         connection.execute_batch(
-            "PRAGMA busy_timeout=5000; PRAGMA cache_size=-4096; PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
+            "PRAGMA busy_timeout=5000; PRAGMA cache_size=-1024; PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
         )?;
         prepare_once(&connection)?;
         Ok(connection)
     };
     open().map_err(|source| OpenError::sqlite(path, source))
+}
+
+/// Returns whether `pubsub.sqlite` still has to be migrated to segments.
+pub(super) fn is_unsegmented(records: &Connection) -> rusqlite::Result<bool> {
+    records.query_row("SELECT user_version <= ?1 FROM pragma_user_version", [UNSEGMENTED as u32], |row| {
+        row.get(0)
+    })
+}
+
+/// As [`open_reader`], for a file that no broker of this process has opened.
+///
+/// # Errors
+/// Also if it is missing, or does not have the current schema.
+pub(super) fn open_current(path: &Path) -> Result<Connection, OpenError> {
+    let refused = |source| OpenError::Io { action: "read", path: path.to_owned(), source };
+    std::fs::metadata(path).map_err(refused)?;
+    let connection = open_reader(path)?;
+    match check_identity(&connection, path, &RECORDS)? {
+        0 => Err(OpenError::NotOurs { path: path.to_owned() }),
+        1..=UNSEGMENTED => Err(refused(std::io::Error::other(
+            "an earlier release wrote it: query it with sqlite3, or start a broker of this release on it first",
+        ))),
+        _ => Ok(connection),
+    }
+}
+
+/// Creates a segment to be appended to. Its first append makes it durable.
+pub(super) fn create_segment(path: &Path, id: i64, storage_id: StorageId) -> rusqlite::Result<Connection> {
+    let flags =
+        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(path, flags)?;
+    connection.execute_batch(&format!(
+        "PRAGMA page_size={SEGMENT_PAGE_BYTES}; PRAGMA journal_mode=MEMORY; PRAGMA synchronous=OFF; BEGIN;
+         PRAGMA application_id={SEGMENT_APPLICATION_ID}; PRAGMA user_version={SEGMENT_VERSION}; {SEGMENT_1} {}",
+        views::segment()
+    ))?;
+    connection.execute("INSERT INTO volume VALUES (?1, ?2)", (storage_id.0.as_bytes(), id))?;
+    // Writes do not wait for a program that reads the file: they go to another segment.
+    connection.execute_batch(
+        "COMMIT; PRAGMA journal_mode=PERSIST; PRAGMA synchronous=FULL; PRAGMA cache_size=-2400; PRAGMA busy_timeout=20;
+         PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
+    )?;
+    prepare_once(&connection)?;
+    Ok(connection)
+}
+
+/// Removes the journal of a segment that gets no more appends.
+pub(super) fn finish_segment(connection: &Connection) -> rusqlite::Result<()> {
+    connection.execute_batch(
+        "PRAGMA journal_mode=PERSIST; PRAGMA journal_mode=DELETE; PRAGMA cache_size=-128; PRAGMA shrink_memory;
+         PRAGMA busy_timeout=5000;",
+    )
+}
+
+/// Opens a segment, and checks that it is this one of this volume. It is writable so that SQLite can roll an append back.
+pub(super) fn open_segment(path: &Path, id: i64, storage_id: StorageId) -> rusqlite::Result<Connection> {
+    let connection = Connection::open_with_flags(
+        path,
+        OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+    )?;
+    connection.execute_batch(
+        "PRAGMA busy_timeout=5000; PRAGMA synchronous=EXTRA; PRAGMA cache_size=-128; PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
+    )?;
+    let number = if id == MIGRATED { "?2" } else { "segment" };
+    let is_ours = format!("SELECT EXISTS(SELECT 1 FROM volume WHERE storage_id = ?1 AND {number} = ?2)");
+    if !connection.query_row(&is_ours, (storage_id.0.as_bytes(), id), |row| row.get(0))? {
+        let text = "it is another segment, or one of another volume".to_owned();
+        return Err(rusqlite::Error::SqliteFailure(
+            rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_NOTADB),
+            Some(text),
+        ));
+    }
+    prepare_once(&connection)?;
+    Ok(connection)
 }
 
 /// Returns the file's schema version (0: empty) once it is clear that the file is ours and not from the future.
@@ -174,7 +291,8 @@ fn check_identity(connection: &Connection, path: &Path, kind: &FileKind) -> Resu
 
 fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     connection.execute_batch("PRAGMA page_size=8192; PRAGMA auto_vacuum=NONE; PRAGMA temp_store=MEMORY;")?;
-    let mode: String = connection.query_row("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
+    // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is reported.
+    let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
     if mode != "wal" {
         // A file system without shared memory can't hold a write-ahead log; without one readers would block the writer.
         return Err(rusqlite::Error::InvalidParameterName(format!("journal mode is {mode}, not wal")));
@@ -183,7 +301,7 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
     // room back. Who writes brings it into the file (see `checkpoint`).
     connection.execute_batch(
         "PRAGMA synchronous=FULL; PRAGMA wal_autocheckpoint=0; PRAGMA journal_size_limit=33554432;
-         PRAGMA cache_size=-32768; PRAGMA busy_timeout=5000;",
+         PRAGMA cache_size=-20480; PRAGMA busy_timeout=5000;",
     )?;
     prepare_once(connection)
 }
@@ -196,16 +314,19 @@ fn prepare_once(connection: &Connection) -> rusqlite::Result<()> {
 
 /// Runs the missing migrations and, if there were any, makes the views anew; all or nothing.
 fn migrate(connection: &mut Connection, kind: &FileKind, version: usize) -> rusqlite::Result<()> {
-    if version == kind.migrations.len() {
+    let target = if (1..=kind.barrier).contains(&version) { kind.barrier } else { kind.migrations.len() };
+    if version == target {
         return Ok(());
     }
     let transaction = connection.transaction()?;
-    for step in &kind.migrations[version..] {
+    for step in &kind.migrations[version..target] {
         transaction.execute_batch(step)?;
     }
-    transaction.execute_batch(&(kind.views)())?;
+    if target == kind.migrations.len() {
+        transaction.execute_batch(&(kind.views)())?;
+    }
     transaction.pragma_update(None, "application_id", kind.application_id)?;
-    let known = i64::try_from(kind.migrations.len()).expect("a handful of migrations");
+    let known = i64::try_from(target).expect("a handful of migrations");
     transaction.pragma_update(None, "user_version", known)?;
     transaction.commit()
 }

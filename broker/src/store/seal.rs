@@ -5,8 +5,7 @@
 //! Every start of a broker derives an own key (HMAC-SHA-256 of a random salt) and counts nonces under it, so a nonce is
 //! never used twice, not even on a copied volume; random nonces would have to be rotated after 2^32 batches.
 
-use super::OpenError;
-use super::key_id::{KeyId, KeyIds};
+use super::key_id::KeyId;
 use aes_gcm::aead::{Aead, AeadInOut, Payload};
 use aes_gcm::{Aes256Gcm, KeyInit, Nonce};
 use base64::Engine;
@@ -19,7 +18,7 @@ use rusqlite::{Connection, params};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const NONCE_BYTES: usize = 12;
@@ -94,52 +93,62 @@ pub(crate) struct Sealer {
 pub(crate) struct Unopened;
 
 impl Sealer {
-    /// Checks the given keys against those that the file was written with, and starts a new session under `active`.
-    ///
-    /// # Errors
-    /// [`OpenError::KeyUnknown`] when some of the file's batches need a key that is not given.
-    pub(crate) fn open(
+    /// Derives the keys of earlier starts from the given storage keys. Also returns the seals that none of them opens, each with the
+    /// id of its key.
+    pub(super) fn load<'a>(
         connection: &Connection,
-        path: &Path,
-        active: Option<&StorageKey>,
-        older: &[StorageKey],
-    ) -> Result<Self, OpenError> {
-        let keys: Vec<&StorageKey> = active.into_iter().chain(older).collect();
+        keys: impl Iterator<Item = &'a StorageKey> + Clone,
+    ) -> rusqlite::Result<(Self, Vec<(i64, String)>)> {
         let mut sealer = Self { sessions: BTreeMap::new(), active: None, nonces: AtomicU64::new(0) };
-        for (seal, key_id, salt, check) in
-            stored_sessions(connection).map_err(|s| OpenError::sqlite(path, s))?
-        {
+        let mut unknown = Vec::new();
+        for (seal, key_id, salt, check) in stored_sessions(connection)? {
             let known =
-                keys.iter().find(|key| key.id().to_string() == key_id).map(|key| (key, key.session(&salt)));
+                keys.clone().find(|key| key.id().to_string() == key_id).map(|key| (key, key.session(&salt)));
             match known {
                 Some((key, (session, expected))) if expected[..] == check[..] => {
                     sealer.add(seal, key.id(), &session)
                 }
-                _ if in_use(connection, seal).map_err(|s| OpenError::sqlite(path, s))? => {
-                    let given = keys.iter().map(|key| key.id()).collect();
-                    return Err(OpenError::KeyUnknown {
-                        path: path.to_owned(),
-                        found: key_id,
-                        given: KeyIds(given),
-                    });
-                }
-                _ => {}
+                _ => unknown.push((seal, key_id)),
             }
         }
-        if let Some(key) = active {
-            let salt: [u8; 32] = rand::random();
-            let (session, check) = key.session(&salt);
-            connection
-                .execute(
-                    "INSERT INTO key(key_id, salt, check_value) VALUES (?1, ?2, ?3)",
-                    params![key.id().to_string(), &salt[..], &check[..]],
-                )
-                .map_err(|source| OpenError::sqlite(path, source))?;
-            let seal = connection.last_insert_rowid();
-            sealer.add(seal, key.id(), &session);
-            sealer.active = Some(seal);
-        }
-        Ok(sealer)
+        Ok((sealer, unknown))
+    }
+
+    /// Derives the key with which this process encrypts.
+    pub(super) fn start(&mut self, connection: &Connection, key: &StorageKey) -> rusqlite::Result<()> {
+        let salt: [u8; 32] = rand::random();
+        let (session, check) = key.session(&salt);
+        connection.execute(
+            "INSERT INTO key(key_id, salt, check_value) VALUES (?1, ?2, ?3)",
+            params![key.id().to_string(), &salt[..], &check[..]],
+        )?;
+        let seal = connection.last_insert_rowid();
+        self.add(seal, key.id(), &session);
+        self.active = Some(seal);
+        Ok(())
+    }
+
+    fn key_of(&self, seal: Option<i64>) -> Option<KeyId> {
+        Some(self.sessions.get(&seal?)?.key_id)
+    }
+
+    /// Returns the id of the key that encrypts new batches.
+    pub(super) fn key_id(&self) -> Option<String> {
+        self.key_of(self.active).map(|id| id.to_string())
+    }
+
+    /// Returns whether a batch is to be encrypted again. Without a current key, none is decrypted.
+    pub(super) fn is_stale(&self, seal: Option<i64>) -> bool {
+        self.is_sealing() && self.key_of(seal) != self.key_of(self.active)
+    }
+
+    pub(super) fn can_open(&self, seal: Option<i64>) -> bool {
+        seal.is_none() || self.key_of(seal).is_some()
+    }
+
+    /// Returns whether the volume has ever been used with one of the given keys.
+    pub(super) fn has_keys(&self) -> bool {
+        !self.sessions.is_empty()
     }
 
     fn add(&mut self, seal: i64, key_id: KeyId, key: &[u8; 32]) {
@@ -208,11 +217,6 @@ fn stored_sessions(connection: &Connection) -> rusqlite::Result<Vec<StoredSessio
         connection.prepare("SELECT seal, key_id, salt, check_value FROM key ORDER BY seal")?;
     let rows = statement.query_map([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?)))?;
     rows.collect()
-}
-
-/// Looks through all batches: only done for a key that is missing, so that a retired key need not be kept for ever.
-fn in_use(connection: &Connection, seal: i64) -> rusqlite::Result<bool> {
-    connection.query_row("SELECT EXISTS(SELECT 1 FROM batch WHERE seal = ?1)", [seal], |row| row.get(0))
 }
 
 #[cfg(test)]

@@ -1,27 +1,34 @@
 //! The store against real files in a temporary directory.
 #![allow(clippy::unwrap_used)]
 
+mod faults;
 mod log;
 mod measure;
+mod migration;
 mod model;
 mod opening;
 mod promises;
 mod retention;
 mod sealed;
-mod vacuum;
+mod segments;
 mod views;
 
 use super::*;
 use pubsub_core::ids::LeaderEpoch;
 use pubsub_core::partition::ProducerBatch;
 use pubsub_core::record::{BatchBuilder, Producer, ValueKind};
+use rusqlite::Connection;
 use std::path::Path;
 use std::sync::Mutex;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
+use uuid::Uuid;
 
 const A: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xa)), partition: 0 };
 const B: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xb)), partition: 3 };
+const C: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xc)), partition: 0 };
+/// With segments of this size, the head is flushed at 64 KiB, and commits of 8 KiB always bypass it.
+const SMALL: u64 = 128 << 10;
 const KEY_1: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const KEY_2: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -41,6 +48,19 @@ fn config(dir: &Path) -> StoreConfig {
     }
 }
 
+fn open_small(config: StoreConfig) -> Result<Opened, OpenError> {
+    open_tuned(config, Tuning { segment_bytes: SMALL })
+}
+
+impl Store {
+    /// Waits until there is no background work left, after flushing the head if `flushes`.
+    async fn drain(&self, flushes: bool) {
+        let (done, drained) = oneshot::channel();
+        self.request(Request::Drain(flushes, done)).await.unwrap();
+        drained.await.unwrap();
+    }
+}
+
 fn with_key(dir: &Path, new: &str) -> StoreConfig {
     StoreConfig { key: Some(key(new)), ..config(dir) }
 }
@@ -54,7 +74,14 @@ fn batch(base: Offset, count: u64, epoch: u32) -> Batch {
     builder.build(base, LeaderEpoch(epoch), 1_700_000_000_000).unwrap()
 }
 
-/// The same, of one of three idempotent producers; sequences and offsets are alike.
+/// A batch of one record with a value of that length.
+fn large(base: Offset, bytes: usize) -> Batch {
+    let mut builder = BatchBuilder::new();
+    builder.push(None, b"", ValueKind::Bytes, &vec![b'x'; bytes]);
+    builder.build(base, LeaderEpoch(1), 1_700_000_000_000).unwrap()
+}
+
+/// As [`batch`], of one of three idempotent producers; sequences and offsets are alike.
 fn produced(base: Offset, count: u64, epoch: u32) -> Batch {
     let mut builder = BatchBuilder::new();
     let id = uuid::Uuid::from_u128(u128::from(base % 3) + 1);
@@ -119,15 +146,27 @@ fn spans(batches: &[Batch]) -> Vec<(Offset, Offset)> {
     batches.iter().map(|batch| (batch.base_offset(), batch.end_offset())).collect()
 }
 
-/// Copies the files as a crash would leave them.
-fn copy_of(dir: &Path) -> TempDir {
-    let copy = TempDir::new().unwrap();
-    for name in ["pubsub.sqlite", "pubsub.sqlite-wal", "meta.sqlite", "meta.sqlite-wal"] {
-        if dir.join(name).exists() {
-            std::fs::copy(dir.join(name), copy.path().join(name)).unwrap();
-        }
+/// Copies the files as a crash would leave them, at a moment without background work.
+async fn copy_of(store: &Store) -> TempDir {
+    store.drain(false).await;
+    let (dir, copy) = (&store.shared.segments.paths.dir, TempDir::new().unwrap());
+    std::fs::create_dir(copy.path().join("segments")).unwrap();
+    let segments = std::fs::read_dir(dir.join("segments")).unwrap();
+    let segments = segments.map(|entry| Path::new("segments").join(entry.unwrap().file_name()));
+    let files = ["pubsub.sqlite", "pubsub.sqlite-wal", "meta.sqlite", "meta.sqlite-wal"].map(PathBuf::from);
+    for name in files.into_iter().chain(segments).filter(|name| dir.join(name).exists()) {
+        std::fs::copy(dir.join(&name), copy.path().join(&name)).unwrap();
     }
     copy
+}
+
+/// Flips a byte of the stored batch at `base` of a closed volume's first log.
+fn flip(file: &Path, table: &str, base: i64, at: usize) {
+    let (file, which) = (Connection::open(file).unwrap(), format!("WHERE part = 1 AND base_offset = {base}"));
+    let mut data: Vec<u8> =
+        file.query_row(&format!("SELECT data FROM {table} {which}"), [], |row| row.get(0)).unwrap();
+    data[at] ^= 1;
+    file.execute(&format!("UPDATE {table} SET data = ?1 {which}"), [data]).unwrap();
 }
 
 #[tokio::test]
@@ -141,7 +180,7 @@ async fn a_synced_write_survives_a_crash() {
     };
     write(&opened.store, vec![first, append(B, 0, vec![batch(0, 1, 1)])]).await.unwrap();
 
-    let crashed = copy_of(dir.path());
+    let crashed = copy_of(&opened.store).await;
     let again = open(config(crashed.path())).unwrap();
     let stored = |partition, log_end, high_watermark, epochs| StoredReplica {
         partition,
@@ -282,7 +321,7 @@ async fn a_reset_log_starts_again_elsewhere_and_a_deleted_one_is_gone() {
     assert_eq!(again.store.read(B, 0, 9, usize::MAX).await.unwrap(), [batch(0, 1, 9)]);
     close(again).await;
     let plain = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-    let left: i64 = plain.query_row("SELECT count(*) FROM batch", [], |row| row.get(0)).unwrap();
+    let left: i64 = plain.query_row("SELECT count(*) FROM head_0", [], |row| row.get(0)).unwrap();
     assert_eq!(left, 2, "the batches of the reset and the deleted log were cleared away");
 }
 
@@ -291,29 +330,24 @@ async fn batches_wholly_below_the_log_start_are_deleted() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
     let batches: Vec<Batch> = (0..1500).map(|index| batch(index * 2, 2, 1)).collect();
-    write(&opened.store, vec![append(A, 0, batches)]).await.unwrap();
+    for some in batches.chunks(500) {
+        write(&opened.store, vec![append(A, 0, some.to_vec())]).await.unwrap();
+    }
     write(&opened.store, vec![bare(A, 2_501, 3_000)]).await.unwrap();
     assert_eq!(
         spans(&opened.store.read(A, 0, 2_503, usize::MAX).await.unwrap()),
         [(2_500, 2_502), (2_502, 2_504)]
     );
-    let crashed = copy_of(dir.path());
+    let crashed = copy_of(&opened.store).await;
     let again = open(config(crashed.path())).unwrap();
     assert_eq!((again.replicas[0].log_start, again.replicas[0].log_end), (2_501, 3_000));
-    for opened in [opened, again] {
-        // A piece is cleared away after every commit, and two pieces hold them all.
-        for _ in 0..3 {
-            write(&opened.store, vec![bare(A, 2_501, 3_000)]).await.unwrap();
-        }
-        close(opened).await;
-    }
+    close(opened).await;
+    close(again).await;
     for dir in [&dir, &crashed] {
         let plain = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-        let mut left =
-            plain.prepare("SELECT count(*), sum(length(data)), (SELECT bytes FROM part) FROM batch").unwrap();
-        let left: (i64, i64, i64) =
-            left.query_row([], |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?))).unwrap();
-        assert_eq!(left, (250, left.1, left.1));
+        let sql = "SELECT count(*), sum(bytes) = (SELECT bytes FROM v_partitions) FROM (SELECT length(data) AS bytes FROM head_0)";
+        let left: (i64, bool) = plain.query_row(sql, [], |row| Ok((row.get(0)?, row.get(1)?))).unwrap();
+        assert_eq!(left, (250, true));
     }
 }
 

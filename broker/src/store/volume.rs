@@ -1,9 +1,10 @@
 //! The data directory: who may use it, what lies in it, how much room is left.
 
 use super::OpenError;
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Bytes of the file that is given up to write promises when the disk is full.
@@ -52,6 +53,7 @@ pub(crate) struct Paths {
     pub(crate) dir: PathBuf,
     pub(crate) records: PathBuf,
     pub(crate) records_wal: PathBuf,
+    pub(crate) segments: PathBuf,
     pub(crate) meta: PathBuf,
     pub(crate) lock: PathBuf,
     pub(crate) ballast: PathBuf,
@@ -63,14 +65,40 @@ impl Paths {
             dir: dir.to_owned(),
             records: dir.join("pubsub.sqlite"),
             records_wal: dir.join("pubsub.sqlite-wal"),
+            segments: dir.join("segments"),
             meta: dir.join("meta.sqlite"),
             lock: dir.join("pubsub.lock"),
             ballast: dir.join("meta.ballast"),
         }
     }
+
+    pub(super) fn segment(&self, id: i64) -> PathBuf {
+        self.segments.join(format!("{id:08}.sqlite"))
+    }
+
+    pub(super) fn segment_journal(&self, id: i64) -> PathBuf {
+        suffixed(&self.segment(id), "-journal")
+    }
+
+    /// Returns the numbers of the segment files.
+    pub(super) fn segment_files(&self) -> Result<BTreeSet<i64>, OpenError> {
+        let number = |name: &str| name.strip_suffix(".sqlite")?.parse().ok();
+        let numbers = std::fs::read_dir(&self.segments).and_then(|entries| {
+            entries
+                .filter_map(|entry| entry.map(|entry| number(entry.file_name().to_str()?)).transpose())
+                .collect()
+        });
+        numbers.map_err(io("list", &self.segments))
+    }
 }
 
-fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenError {
+pub(super) fn suffixed(path: &Path, suffix: &str) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(suffix);
+    PathBuf::from(name)
+}
+
+pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenError {
     move |source| OpenError::Io { action, path: path.to_owned(), source }
 }
 
@@ -85,7 +113,12 @@ pub(crate) struct VolumeLock {
 /// # Errors
 /// [`OpenError::Locked`], [`OpenError::NetworkFileSystem`], or the operating system's own.
 pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
+    let missing =
+        paths.dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).count();
     std::fs::create_dir_all(&paths.dir).map_err(io("create", &paths.dir))?;
+    for parent in paths.dir.ancestors().skip(1).take(missing) {
+        sync_directory(&Path::new(".").join(parent)).map_err(io("sync", parent))?;
+    }
     let look = |errno: rustix::io::Errno| io("look at", &paths.dir)(errno.into());
     let magic = i128::from(rustix::fs::statfs(&paths.dir).map_err(look)?.f_type);
     let kind = if magic & 0xffff_ffff == FUSE {
@@ -107,7 +140,10 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
         .open(&paths.lock)
         .map_err(io("open", &paths.lock))?;
     match file.try_lock() {
-        Ok(()) => Ok(VolumeLock { _file: file }),
+        Ok(()) => {
+            std::fs::create_dir_all(&paths.segments).map_err(io("create", &paths.segments))?;
+            Ok(VolumeLock { _file: file })
+        }
         Err(TryLockError::WouldBlock) => Err(OpenError::Locked { path: paths.lock.clone() }),
         Err(TryLockError::Error(source)) => Err(io("lock", &paths.lock)(source)),
     }
@@ -154,8 +190,8 @@ fn network_fuse(mounts: &str, device: &str) -> Option<&'static str> {
 ///
 /// # Errors
 /// The operating system's own.
-pub(crate) fn sync_dir(paths: &Paths) -> Result<(), OpenError> {
-    File::open(&paths.dir).and_then(|dir| dir.sync_all()).map_err(io("sync", &paths.dir))
+pub(super) fn sync_directory(dir: &Path) -> std::io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// Makes sure that the ballast is there. A disk too full for it is no error: there is nothing to give up then.
@@ -190,8 +226,10 @@ pub(crate) struct Space {
     asked: AtomicU64,
     free: AtomicU64,
     total: AtomicU64,
-    /// Bytes inside the records file that deleted batches left; SQLite fills them before it grows the file.
+    /// Bytes inside `pubsub.sqlite` that the head has left; SQLite fills them before it grows the file.
     reusable: AtomicU64,
+    /// Whether the head is full and cannot be flushed.
+    is_blocked: AtomicBool,
     free_bytes_min: Option<u64>,
 }
 
@@ -209,6 +247,7 @@ impl Space {
             free: AtomicU64::new(u64::MAX),
             total: AtomicU64::new(0),
             reusable: AtomicU64::new(0),
+            is_blocked: AtomicBool::new(false),
             free_bytes_min,
         };
         space.ask();
@@ -237,6 +276,10 @@ impl Space {
         self.reusable.store(bytes, Ordering::Relaxed);
     }
 
+    pub(super) fn set_blocked(&self, is_blocked: bool) {
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
+    }
+
     /// Returns the bytes that other files may still take.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.refresh();
@@ -256,7 +299,9 @@ impl Space {
     /// must be free beside it: the write-ahead log grows before pages are reused.
     pub(crate) fn is_full(&self) -> bool {
         let (free, least) = (self.free_bytes(), self.free_bytes_min());
-        free < least / 4 || free.saturating_add(self.reusable.load(Ordering::Relaxed)) < least
+        self.is_blocked.load(Ordering::Relaxed)
+            || free < least / 4
+            || free.saturating_add(self.reusable.load(Ordering::Relaxed)) < least
     }
 
     /// Returns whether group state may still be written, even if new records are refused.

@@ -5,16 +5,20 @@
 
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
-use crate::tasks::retention::Clock;
+
 use pubsub_core::compaction::{Compaction, Fate, Newest};
+use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::limits::COMPACTION_KEYS_MAX;
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::record::{Batch, BatchError, COMPACTION_LEVEL};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// After a failed attempt, a log waits for this many times its duration.
+const RETRY_PAUSE_FACTOR: u32 = 20;
 /// Bytes of a log that are gone through in one go; publishers' writes get in between.
 const STEP_BYTES: usize = 1 << 20;
 /// How long a deletion stays once no older record of its key is left: whoever reads the log, or copies it, meanwhile has read an
@@ -27,27 +31,36 @@ const DELETIONS_STAY_MS: i64 = 24 * 3_600_000;
 /// None; a log that can't be read now is looked at again.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let rounds = async {
-        let (mut due, mut clock) = (HashMap::new(), Clock::new());
+        let (mut due, mut paused) = (HashMap::new(), HashMap::new());
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let logs = compacted(&broker);
             due.retain(|partition, _| logs.contains(partition));
+            paused.retain(|_, until| Instant::now() < *until);
             if logs.is_empty() || !broker.reaches(COMPACTION_LEVEL) {
                 continue;
             }
-            let now_ms = clock.now_ms();
             for partition in logs {
                 let Some(view) = broker.view(partition).map(|view| view.borrow().clone()) else { continue };
+                let now = Now {
+                    ms: crate::clock::deletion_ms(),
+                    is_in_sync: broker.image().is_some_and(|image| is_in_sync(&image, partition)),
+                };
                 let known = due.get(&partition).copied().unwrap_or(Due { end: 0, settled_ms: i64::MAX });
-                if view.role == Role::Offline || !known.is_now(&view, now_ms) {
+                if view.role == Role::Offline || !known.is_now(&view, now) || paused.contains_key(&partition)
+                {
                     continue;
                 }
-                match round(&broker.inner.store, partition, &view, now_ms).await {
-                    Ok(clean) => {
+                let began = Instant::now();
+                match compact(&broker.inner.store, partition, &view, now, COMPACTION_KEYS_MAX).await {
+                    Ok(Some(clean)) => {
                         let next = Due::after(&clean);
                         due.insert(partition, Due { end: next.end.max(view.high_watermark + 1), ..next });
                     }
-                    Err(error) => tracing::debug!(%partition, %error, "a log could not be compacted"),
+                    failed => {
+                        tracing::debug!(%partition, error = failed.err().map(tracing::field::display), "a log could not be compacted");
+                        paused.insert(partition, Instant::now() + began.elapsed() * RETRY_PAUSE_FACTOR);
+                    }
                 }
             }
         }
@@ -62,6 +75,22 @@ fn compacted(broker: &Broker) -> BTreeSet<TopicPartition> {
     let topics = image.topics.iter().filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
     let partitions = topics.flat_map(|(id, topic)| (0..).zip(&topic.partitions).map(|(no, _)| (*id, no)));
     partitions.map(|(topic, partition)| TopicPartition { topic, partition }).collect()
+}
+
+/// Returns whether all replicas of a partition have its committed records.
+fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
+    image
+        .partition(partition)
+        .is_some_and(|entry| entry.replicas.iter().all(|replica| entry.isr.contains(replica)))
+}
+
+/// What decides whether tombstones may go.
+#[derive(Clone, Copy)]
+struct Now {
+    /// `None` while the clock is not trusted.
+    ms: Option<i64>,
+    /// A replica that never gets a tombstone would keep the key's old record.
+    is_in_sync: bool,
 }
 
 /// When it is worth while to go through a log again.
@@ -82,41 +111,62 @@ impl Due {
         }
     }
 
-    /// Without a clock that can be believed nothing is settled.
-    fn is_settled(self, now_ms: Option<i64>) -> bool {
-        now_ms.is_some_and(|now| now >= self.settled_ms)
+    fn is_settled(self, now: Now) -> bool {
+        now.is_in_sync && now.ms.is_some_and(|now| now >= self.settled_ms)
     }
 
-    fn is_now(self, view: &ReplicaView, now_ms: Option<i64>) -> bool {
-        view.high_watermark >= self.end || self.is_settled(now_ms)
+    fn is_now(self, view: &ReplicaView, now: Now) -> bool {
+        view.high_watermark >= self.end || self.is_settled(now)
     }
 }
 
-/// Goes through a log, unless that is not due, and returns how far it is compacted then.
-async fn round(
+/// Compacts a log up to its high watermark, unless that is not due, in as many rounds of `keys_max` keys as that takes. Returns how
+/// far it is compacted then; `None` if the log changed meanwhile, and must be tried again.
+async fn compact(
     store: &Store,
     partition: TopicPartition,
     view: &ReplicaView,
-    now_ms: Option<i64>,
-) -> Result<Clean, StoreError> {
-    let (clean, remembered) = store.clean(partition).await?;
-    let due = Due::after(&clean);
+    now: Now,
+    keys_max: usize,
+) -> Result<Option<Clean>, StoreError> {
+    let (mut clean, remembered) = store.clean(partition).await?;
     let Some(last) = view.high_watermark.checked_sub(1).filter(|_| view.high_watermark > view.log_start)
     else {
-        return Ok(clean);
+        return Ok(Some(clean));
     };
-    if !due.is_now(view, now_ms) {
-        return Ok(clean);
+    if !Due::after(&clean).is_now(view, now) {
+        return Ok(Some(clean));
     }
     // The newest batch stays, so that whoever reads over a gap finds a record behind it.
     let newest = store.read(partition, last, view.high_watermark, 1).await?;
     let limit = newest.first().map_or(0, Batch::base_offset);
-    let fresh = clean.end.max(view.log_start)..view.high_watermark;
-    let (newest, learned) = learn(store, partition, fresh).await?;
-    let clean_end = learned.min(limit);
-    let settled = clean.settling.filter(|_| due.is_settled(now_ms));
+    loop {
+        let fresh = clean.end.max(view.log_start)..view.high_watermark;
+        let (newest, learned) = learn(store, partition, fresh.clone(), keys_max).await?;
+        let range = view.log_start..learned.min(limit);
+        let Some(cleaner) = round(store, partition, range, (newest, &remembered), clean, now).await? else {
+            return Ok(None);
+        };
+        clean = cleaner;
+        if learned >= view.high_watermark || clean.end <= fresh.start {
+            return Ok(Some(clean));
+        }
+    }
+}
+
+/// Removes the records of a range that have a newer one. Returns as [`compact`].
+async fn round(
+    store: &Store,
+    partition: TopicPartition,
+    range: std::ops::Range<Offset>,
+    (newest, remembered): (Newest, &BTreeSet<Offset>),
+    clean: Clean,
+    now: Now,
+) -> Result<Option<Clean>, StoreError> {
+    let clean_end = range.end;
+    let settled = clean.settling.filter(|_| Due::after(&clean).is_settled(now));
     let mut way = Compaction::new(newest, settled.map_or(0, |settling| settling.end));
-    let mut at = view.log_start;
+    let mut at = range.start;
     while at < clean_end {
         let batches = store.read(partition, at, clean_end, STEP_BYTES).await?;
         let Some(end) = batches.last().map(Batch::end_offset) else { break };
@@ -127,19 +177,18 @@ async fn round(
         .await?;
         way = returned;
         if !changes.is_empty() && !store.compact(partition, clean_end, changes, None).await? {
-            // Trimmed or begun anew meanwhile: the next round sees what there is.
-            return Ok(clean);
+            return Ok(None);
         }
         at = end;
     }
     let settling = match clean.settling.filter(|_| settled.is_none()) {
-        None if way.deletions > 0 => now_ms.map(|since_ms| Settling { end: clean_end, since_ms }),
+        None if way.deletions > 0 => now.ms.map(|since_ms| Settling { end: clean_end, since_ms }),
         still => still,
     };
     let clean = Clean { end: clean_end.max(clean.end), records: way.records, settling };
     store.compact(partition, clean_end, Vec::new(), Some(clean)).await?;
     tracing::debug!(%partition, end = clean.end, records = clean.records, "a log was compacted");
-    Ok(clean)
+    Ok(Some(clean))
 }
 
 /// Learns the newest record of each key in a part of the log, as far as there is room for keys, and returns how far that is.
@@ -147,9 +196,10 @@ async fn learn(
     store: &Store,
     partition: TopicPartition,
     part: std::ops::Range<Offset>,
+    keys_max: usize,
 ) -> Result<(Newest, Offset), StoreError> {
     let (mut newest, mut at) = (Newest::default(), part.start);
-    while at < part.end && !newest.is_full() {
+    while at < part.end && newest.keys() < keys_max {
         let batches = store.read(partition, at, part.end, STEP_BYTES).await?;
         let Some(end) = batches.last().map(Batch::end_offset) else { break };
         newest = aside(partition, batches, move |batches| {
@@ -208,6 +258,15 @@ mod tests {
     use uuid::Uuid;
 
     const LOG: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xa)), partition: 0 };
+
+    async fn round(
+        store: &Store,
+        at: TopicPartition,
+        view: &ReplicaView,
+        ms: Option<i64>,
+    ) -> Result<Clean, StoreError> {
+        Ok(compact(store, at, view, Now { ms, is_in_sync: true }, COMPACTION_KEYS_MAX).await?.unwrap())
+    }
 
     fn opened(dir: &Path) -> Opened {
         let (dir, broker_id) = (dir.to_owned(), BrokerId(1));
@@ -303,6 +362,40 @@ mod tests {
         let clean = round(&store, LOG, &view(0, 205), Some(5 + DELETIONS_STAY_MS)).await.unwrap();
         assert_eq!((clean.end, clean.records, clean.settling), (204, 2, None));
         assert_eq!(records(&store, 199).await[..], [(201, "3".to_owned()), (204, "5".to_owned())]);
+        store.close(Duration::from_secs(20)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_log_with_more_keys_than_a_round_holds_is_finished_without_another_publish() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let Opened { store, .. } = opened(dir.path());
+        // A round reads at least one step, which holds about ten of these.
+        let (keys, value) =
+            ((0..25).map(|key| key.to_string()).collect::<Vec<_>>(), format!("\"{}\"", "x".repeat(100_000)));
+        let twice: Vec<_> =
+            keys.iter().chain(&keys).map(|key| (key.as_str(), Some(value.as_str()))).collect();
+        publish(&store, 0, &twice).await;
+        let clean =
+            compact(&store, LOG, &view(0, 50), Now { ms: Some(5), is_in_sync: true }, 5).await.unwrap();
+        assert_eq!(clean.unwrap().end, 49);
+        let offsets: Vec<_> = records(&store, 0).await.into_iter().map(|(offset, _)| offset).collect();
+        assert_eq!(offsets, (25..50).collect::<Vec<_>>());
+        store.close(Duration::from_secs(20)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn tombstones_stay_while_a_replica_is_out_of_sync() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let Opened { store, .. } = opened(dir.path());
+        publish(&store, 0, &[("a", Some("1")), ("a", None), ("b", Some("2"))]).await;
+        round(&store, LOG, &view(0, 3), Some(0)).await.unwrap();
+        publish(&store, 3, &[("b", Some("3")), ("b", Some("4"))]).await;
+        for (is_in_sync, left) in [(false, &[1, 4][..]), (true, &[4])] {
+            let now = Now { ms: Some(9 * DELETIONS_STAY_MS), is_in_sync };
+            compact(&store, LOG, &view(0, 5), now, COMPACTION_KEYS_MAX).await.unwrap();
+            let offsets: Vec<_> = records(&store, 0).await.into_iter().map(|(offset, _)| offset).collect();
+            assert_eq!(offsets, left);
+        }
         store.close(Duration::from_secs(20)).await.unwrap();
     }
 

@@ -1,7 +1,8 @@
-//! Upkeep of the volume: free space, and topic names for people who inspect the files.
+//! Upkeep of the volume: free space, the keys in use, and topic names for people who inspect the files.
 
 use crate::cluster::broker::Broker;
 use crate::cluster::control::ToControl;
+use crate::metrics::KeyLabel;
 use anyhow::Context;
 use pubsub_core::control::Input;
 use std::collections::BTreeSet;
@@ -33,6 +34,35 @@ pub(crate) async fn name_topics(broker: Broker, cancel: CancellationToken) -> an
 /// How often the file is told what its readers may want to know and batches tell too.
 const PARTS_SAVED_EVERY: Duration = Duration::from_secs(5);
 
+/// Has the replicas' rows written, and reports which storage keys are in use, until cancelled.
+///
+/// # Errors
+/// Never.
+pub(crate) async fn save_and_report(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
+    let (store, metric) = (&broker.inner.store, &broker.inner.metrics.store_key_bytes);
+    let mut used = BTreeSet::<String>::new();
+    let work = async {
+        loop {
+            if let Ok(bytes) = store.bytes_by_key().await {
+                for key in used.extract_if(.., |key| !bytes.contains_key(key)) {
+                    tracing::info!(key, "all records that had this storage key are re-encrypted or deleted");
+                    metric.remove(&KeyLabel { key });
+                }
+                for (key, bytes) in bytes {
+                    metric
+                        .get_or_create(&KeyLabel { key: key.clone() })
+                        .set(i64::try_from(bytes).unwrap_or(i64::MAX));
+                    used.insert(key);
+                }
+            }
+            tokio::time::sleep(PARTS_SAVED_EVERY).await;
+            store.save_parts().await;
+        }
+    };
+    cancel.run_until_cancelled(work).await;
+    Ok(())
+}
+
 /// After this time the control task is told of the volume again though nothing changed: a disk that was full between two
 /// looks is known to the promises alone, which then want to hear that there is room.
 const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
@@ -44,16 +74,13 @@ const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let (mut healthy, mut reserve) = (true, true);
     let mut told: Option<Instant> = None;
-    let mut saved = Instant::now();
+
     loop {
         tokio::select! {
             () = cancel.cancelled() => return Ok(()),
             () = tokio::time::sleep(Duration::from_millis(500)) => {}
         }
-        if saved.elapsed() >= PARTS_SAVED_EVERY {
-            broker.inner.store.save_parts().await;
-            saved = Instant::now();
-        }
+
         if reserve != broker.inner.store.has_reserve() {
             reserve = !reserve;
             if !reserve {

@@ -2,79 +2,39 @@
 //! topics keep. Followers start their logs where the leader's starts.
 
 use crate::cluster::broker::Broker;
-use crate::store::{Expired, Kept};
-use pubsub_core::control::image::{Image, TopicConfig};
-use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::partition::Role;
-use rustix::time::{ClockId, clock_gettime};
-use std::collections::{BTreeMap, HashMap};
+use crate::store::{Expired, Kept, SLACK_FRACTION};
+use pubsub_core::control::image::Image;
+use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::partition::{ReplicaView, Role};
+use std::collections::HashMap;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// How often logs that grew, or have something to lose by age, are looked at: within it a log may outgrow its bound.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// A wall clock that moves further than this against the monotonic one is not believed, ms.
-const JUMP_MS_MAX: u64 = 3_600_000;
+
+/// What a topic keeps of each partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Limits {
+    age_ms: Option<i64>,
+    bytes: Option<u64>,
+}
+
+/// A led log that may not keep everything.
+struct Bounded {
+    limits: Limits,
+    /// Kept, because finding it each second would be most of the work for an idle log.
+    view: Option<watch::Receiver<ReplicaView>>,
+    looked: Option<Looked>,
+}
 
 /// What the last look at a log found.
 struct Looked {
     leader_epoch: LeaderEpoch,
     log_end: Offset,
-    config: (Option<u64>, Option<u64>),
     /// Nothing is too old before this, ms since 1970; `None`: it is not known.
     old_at_ms: Option<i64>,
-}
-
-/// A clock that goes on while the machine sleeps, as the wall clock does: otherwise that would have jumped after each night.
-#[cfg(any(target_os = "linux", target_os = "android"))]
-const STEADY: ClockId = ClockId::Boottime;
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-const STEADY: ClockId = ClockId::Monotonic;
-
-fn steady_ms() -> i64 {
-    let now = clock_gettime(STEADY);
-    now.tv_sec.saturating_mul(1_000).saturating_add(now.tv_nsec / 1_000_000)
-}
-
-/// The wall clock, as far as it can be believed: it deletes records.
-pub(crate) struct Clock {
-    wall_ms: i64,
-    steady_ms: i64,
-    doubted: bool,
-}
-
-impl Clock {
-    pub(crate) fn new() -> Self {
-        Self { wall_ms: crate::clock::wall_ms(), steady_ms: steady_ms(), doubted: false }
-    }
-
-    /// See [`Clock::believed`].
-    pub(crate) fn now_ms(&mut self) -> Option<i64> {
-        self.believed(crate::clock::wall_ms(), steady_ms())
-    }
-
-    /// Returns the time, ms since 1970; `None` while the wall clock is more than an hour off from where it should be by
-    /// now. A clock that was wrong from the start can't be told.
-    fn believed(&mut self, wall: i64, steady: i64) -> Option<i64> {
-        let expected = self.wall_ms.saturating_add(steady.saturating_sub(self.steady_ms));
-        let doubted = is_jump(wall, expected);
-        if doubted != std::mem::replace(&mut self.doubted, doubted) {
-            let off_minutes = (wall - expected) / 60_000;
-            if doubted {
-                tracing::warn!(
-                    off_minutes,
-                    "the wall clock jumped: retention by age is suspended until the clock is corrected or this broker is restarted"
-                );
-            } else {
-                tracing::info!(off_minutes, "the wall clock was corrected: retention by age has resumed");
-            }
-        }
-        (!doubted).then_some(wall)
-    }
-}
-
-fn is_jump(wall_ms: i64, expected_ms: i64) -> bool {
-    wall_ms.abs_diff(expected_ms) > JUMP_MS_MAX
 }
 
 /// Trims logs until cancelled.
@@ -82,70 +42,87 @@ fn is_jump(wall_ms: i64, expected_ms: i64) -> bool {
 /// # Errors
 /// None; a log that can't be read now is looked at again.
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
-    let mut clock = Clock::new();
-    let mut looked = HashMap::new();
-    loop {
-        tokio::select! {
-            () = cancel.cancelled() => return Ok(()),
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+    let (mut images, mut logs) = (broker.images(), HashMap::new());
+    images.mark_changed();
+    while cancel.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+        if images.has_changed().unwrap_or(false) {
+            let image = images.borrow_and_update().clone();
+            logs = image.map(|image| bounded(&image, broker.id(), logs)).unwrap_or_default();
         }
-        let now_ms = clock.now_ms();
-        let Some(image) = broker.image() else { continue };
-        let bounded: BTreeMap<_, _> = bounded(&image, &broker).collect();
-        looked.retain(|partition, _| bounded.contains_key(partition));
-        for (partition, config) in bounded {
-            look(&broker, partition, &config, now_ms, &mut looked).await;
+        let now_ms = crate::clock::deletion_ms();
+        for (partition, log) in &mut logs {
+            if let Some((leader_epoch, log_end)) = log.due(&broker, *partition, now_ms) {
+                let old_at_ms = look(&broker, *partition, leader_epoch, log.limits, now_ms).await;
+                log.looked = Some(Looked { leader_epoch, log_end, old_at_ms });
+                tokio::task::coop::consume_budget().await;
+            }
         }
+    }
+    Ok(())
+}
+
+/// Returns the partitions that are led here and may not keep everything, with what is known of them.
+fn bounded(
+    image: &Image,
+    me: BrokerId,
+    mut known: HashMap<TopicPartition, Bounded>,
+) -> HashMap<TopicPartition, Bounded> {
+    let mut logs = HashMap::new();
+    for (id, topic) in &image.topics {
+        let age_ms = topic.config.retention_ms.map(|age| i64::try_from(age).unwrap_or(i64::MAX));
+        let limits = Limits { age_ms, bytes: topic.config.retention_bytes };
+        if limits.age_ms.is_none() && limits.bytes.is_none() {
+            continue;
+        }
+        for (partition, _) in (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == Some(me)) {
+            let at = TopicPartition { topic: *id, partition };
+            let log = known.remove(&at).filter(|log| log.limits == limits);
+            logs.insert(at, log.unwrap_or(Bounded { limits, view: None, looked: None }));
+        }
+    }
+    logs
+}
+
+impl Bounded {
+    /// Returns the leader epoch and the log end if the log is to be looked at.
+    fn due(
+        &mut self,
+        broker: &Broker,
+        partition: TopicPartition,
+        now_ms: Option<i64>,
+    ) -> Option<(LeaderEpoch, Offset)> {
+        if self.view.as_ref().is_none_or(|view| view.has_changed().is_err()) {
+            self.view = broker.view(partition);
+        }
+        let view = self.view.as_ref()?.borrow();
+        // The store has only what is written, and only what is committed can be trimmed.
+        let end = view.high_watermark;
+        let is_due = match self.looked.as_ref().filter(|looked| looked.leader_epoch == view.leader_epoch) {
+            Some(Looked { log_end, old_at_ms: Some(at), .. }) => {
+                now_ms.is_some_and(|now| now >= *at) || (self.limits.bytes.is_some() && *log_end != end)
+            }
+            _ => true,
+        };
+        (is_due && view.role == Role::Leader && view.log_start < end).then_some((view.leader_epoch, end))
     }
 }
 
-/// Returns the partitions that are led here and may not keep everything.
-fn bounded(image: &Image, broker: &Broker) -> impl Iterator<Item = (TopicPartition, TopicConfig)> {
-    let me = broker.id();
-    let topics = image
-        .topics
-        .iter()
-        .filter(|(_, topic)| topic.config.retention_ms.is_some() || topic.config.retention_bytes.is_some());
-    topics.flat_map(move |(id, topic)| {
-        let led = (0..).zip(&topic.partitions).filter(move |(_, entry)| entry.leader == Some(me));
-        led.map(move |(index, _)| (TopicPartition { topic: *id, partition: index }, topic.config.clone()))
-    })
-}
-
+/// Trims a log if it is due, and returns [`Looked::old_at_ms`].
 async fn look(
     broker: &Broker,
     partition: TopicPartition,
-    config: &TopicConfig,
+    leader_epoch: LeaderEpoch,
+    Limits { age_ms, bytes }: Limits,
     now_ms: Option<i64>,
-    looked: &mut HashMap<TopicPartition, Looked>,
-) {
-    let Some(view) = broker.view(partition).map(|view| view.borrow().clone()) else { return };
-    if view.role != Role::Leader {
-        return;
-    }
-    let bounds = (config.retention_ms, config.retention_bytes);
-    let known = looked.get(&partition).filter(|known| {
-        (known.leader_epoch, known.log_end, known.config) == (view.leader_epoch, view.log_end, bounds)
-    });
-    let old = |known: &Looked| match (now_ms, known.old_at_ms) {
-        (Some(now), Some(at)) => now >= at,
-        (_, None) => view.log_start < view.log_end,
-        (None, Some(_)) => false,
-    };
-    if known.is_some_and(|known| !old(known)) {
-        return;
-    }
-    let age = config.retention_ms.map(|age| i64::try_from(age).unwrap_or(i64::MAX));
-    let since_ms = age.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
-    let kept = Kept { bytes: config.retention_bytes, since_ms };
-    let Some(found) = broker.expired(partition, kept).await else { return };
-    let Expired { to, oldest_ms } = found;
+) -> Option<i64> {
+    let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
+    // Half for waiting until a whole extent has expired, and half for trimming several batches together.
+    let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
+    let Expired { to, oldest_ms } = broker.expired(partition, Kept { bytes, since_ms, slack_ms }).await?;
     if let Some(to) = to {
-        broker.trim(partition, view.leader_epoch, to).await;
+        broker.trim(partition, leader_epoch, to).await;
     }
-    let old_at_ms = old_at(age, oldest_ms);
-    let (leader_epoch, log_end) = (view.leader_epoch, view.log_end);
-    looked.insert(partition, Looked { leader_epoch, log_end, config: bounds, old_at_ms });
+    old_at(age_ms.map(|age| age.saturating_add(slack_ms)), oldest_ms)
 }
 
 /// Returns until when there is nothing to do; `None` where the look did not reach what is kept, so that the next one goes on.
@@ -162,32 +139,5 @@ mod tests {
     fn a_long_log_is_looked_at_until_it_is_within_its_bytes() {
         assert_eq!(old_at(None, None), None, "the look ended before what is kept");
         assert_eq!([old_at(None, Some(5)), old_at(Some(10), Some(5))], [Some(i64::MAX), Some(16)]);
-    }
-
-    /// 37: small corrections are believed, jumps either way are not.
-    #[test]
-    fn wall_clock_jump_retention() {
-        let hour = 3_600_000;
-        assert!(!is_jump(1_000, 1_000 + hour) && !is_jump(1_000 + hour, 1_000));
-        assert!(is_jump(1_000, 1_001 + hour) && is_jump(1_001 + hour, 1_000));
-        assert!(is_jump(i64::MAX, i64::MIN));
-    }
-
-    #[test]
-    fn a_night_of_sleep_is_no_jump() {
-        let night = 8 * 3_600_000;
-        let mut clock = Clock { wall_ms: 1_000, steady_ms: 50, doubted: false };
-        assert_eq!(clock.believed(1_000 + night, 50 + night), Some(1_000 + night));
-        assert_eq!(clock.believed(1_000 + 2 * night, 50 + night), None, "the clock alone went on");
-        assert_eq!(clock.believed(1_000 + 2 * night, 50 + 2 * night), Some(1_000 + 2 * night));
-    }
-
-    /// The machine's own count of the time since its start has the time that it slept.
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn the_steady_clock_counts_sleep() {
-        let (before, slept_or_not) = (steady_ms(), clock_gettime(ClockId::Boottime));
-        let counted = slept_or_not.tv_sec * 1_000 + slept_or_not.tv_nsec / 1_000_000;
-        assert!((before..before + 60_000).contains(&counted));
     }
 }

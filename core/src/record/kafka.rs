@@ -34,6 +34,7 @@ const HEADERS_MAX: u32 = 10_000;
 /// Bytes of Kafka's own header.
 const HEAD: usize = 61;
 const CRC_FROM: usize = 21;
+const MAX_TIMESTAMP_AT: usize = 35;
 const CODEC: u16 = 7;
 /// All records have the batch's maximum timestamp.
 const LOG_APPEND_TIME: u16 = 8;
@@ -222,6 +223,12 @@ impl Batch {
     /// Returns whether this is a batch of Kafka's.
     pub fn is_kafka(&self) -> bool {
         self.form() == FLAGS
+    }
+
+    /// Returns the latest timestamp that a Kafka producer gave the records; for other batches, that of the broker.
+    pub fn max_producer_timestamp_ms(&self) -> i64 {
+        let sent = self.bytes().get(HEADER_BYTES + MAX_TIMESTAMP_AT..).filter(|_| self.is_kafka());
+        sent.and_then(<[u8]>::first_chunk).map_or(self.max_timestamp_ms(), |bytes| i64::from_be_bytes(*bytes))
     }
 
     /// Returns the records of a Kafka batch as one plain batch. With `exact`, text that is not JSON stays bytes: that is how

@@ -1,7 +1,7 @@
 //! One run's cluster with its workload, and what schedules do to it.
 
 use crate::cluster::await_condition::{scaled, within};
-use crate::cluster::{Cluster, Settings, leader_answer};
+use crate::cluster::{Cluster, SMALL_SEGMENTS, Settings, leader_answer};
 use crate::history::check::{Rule, Violation};
 use crate::history::{AdminChange, Change, Fault, History, Outcome, Place};
 use crate::http::{Content, Http};
@@ -392,7 +392,10 @@ fn settings(shape: &Shape) -> Settings {
         proxies: true,
         static_peers: shape.static_peers,
         volume_mib: shape.volume_mib,
-        environment: least.into_iter().collect(),
+        environment: least
+            .into_iter()
+            .chain([(SMALL_SEGMENTS.0.to_owned(), SMALL_SEGMENTS.1.to_owned())])
+            .collect(),
         ..Settings::default()
     }
 }

@@ -13,7 +13,7 @@ mod state;
 use crate::caller::Caller;
 use operation::{Operation, sequence};
 use pubsub_core::amount::milliseconds;
-use pubsub_tests::cluster::{Cluster, Settings};
+use pubsub_tests::cluster::{Cluster, SMALL_SEGMENTS, Settings};
 use run::{Run, Undecided};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +67,9 @@ async fn fresh_seeds() {
 }
 
 async fn start() -> Caller {
-    Caller::new(Arc::new(Cluster::ready(Settings { kafka: true, ..Settings::default() }).await))
+    // Its records are tiny, so even smaller segments are needed to roll.
+    let environment = vec![(SMALL_SEGMENTS.0.to_owned(), "32768".to_owned())];
+    Caller::new(Arc::new(Cluster::ready(Settings { kafka: true, environment, ..Settings::default() }).await))
 }
 
 /// Runs the sequence of a seed, and returns the combinations that it reached; `None` if it ended [`Undecided`].

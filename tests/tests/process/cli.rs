@@ -348,7 +348,7 @@ fn forge(data: &Path, value: &str, forged: &str) {
     let database = rusqlite::Connection::open(data.join("pubsub.sqlite")).unwrap();
     let mut found = Vec::new();
     {
-        let mut select = database.prepare("SELECT id, data FROM batch").unwrap();
+        let mut select = database.prepare("SELECT id, data FROM head_0").unwrap();
         let rows =
             select.query_map([], |row| Ok((row.get::<_, i64>(0)?, row.get::<_, Vec<u8>>(1)?))).unwrap();
         for row in rows {
@@ -371,14 +371,14 @@ fn forge(data: &Path, value: &str, forged: &str) {
     let forged = builder.build(batch.base_offset(), batch.leader_epoch(), timestamp).unwrap();
     let (crc, bytes) = (i64::from(forged.checksum()), forged.bytes().to_vec());
     let changed = database
-        .execute("UPDATE batch SET data = ?1, crc = ?2 WHERE id = ?3", rusqlite::params![bytes, crc, id]);
+        .execute("UPDATE head_0 SET data = ?1, crc = ?2 WHERE id = ?3", rusqlite::params![bytes, crc, id]);
     assert_eq!(changed.unwrap(), 1);
 }
 
 /// Flips a bit of a stored value, as a bad disk does.
 fn flip(data: &Path, value: &str) {
     let database = rusqlite::Connection::open(data.join("pubsub.sqlite")).unwrap();
-    let mut select = database.prepare("SELECT id, data FROM batch").unwrap();
+    let mut select = database.prepare("SELECT id, data FROM head_0").unwrap();
     let rows = select.query_map([], |row| Ok((row.get::<_, i64>(0)?, row.get::<_, Vec<u8>>(1)?))).unwrap();
     let mut flipped = 0;
     for row in rows {
@@ -386,7 +386,7 @@ fn flip(data: &Path, value: &str) {
         if let Some(at) = data.windows(value.len()).position(|window| window == value.as_bytes()) {
             data[at] ^= 1;
             flipped += database
-                .execute("UPDATE batch SET data = ?1 WHERE id = ?2", rusqlite::params![data, id])
+                .execute("UPDATE head_0 SET data = ?1 WHERE id = ?2", rusqlite::params![data, id])
                 .unwrap();
         }
     }

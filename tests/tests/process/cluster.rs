@@ -291,10 +291,9 @@ async fn a_broker_with_another_id_is_refused_on_a_foreign_volume() {
 }
 
 fn holds_text(directory: &Path, text: &str) -> bool {
-    let files = std::fs::read_dir(directory).unwrap().flatten().filter(|entry| entry.path().is_file());
-    files.into_iter().any(|entry| {
-        let bytes = std::fs::read(entry.path()).unwrap();
-        bytes.windows(text.len()).any(|window| window == text.as_bytes())
+    std::fs::read_dir(directory).unwrap().flatten().any(|entry| match std::fs::read(entry.path()) {
+        Ok(bytes) => bytes.windows(text.len()).any(|window| window == text.as_bytes()),
+        Err(_) => entry.path().is_dir() && holds_text(&entry.path(), text),
     })
 }
 

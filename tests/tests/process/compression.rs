@@ -28,7 +28,7 @@ fn batch() -> Batch {
 fn newest(cluster: &Cluster, broker: u32) -> anyhow::Result<usize> {
     let file = cluster.place(broker).data.join("pubsub.sqlite");
     let connection = rusqlite::Connection::open_with_flags(file, rusqlite::OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-    let query = "SELECT length(data) FROM batch WHERE count = ?1 ORDER BY id DESC LIMIT 1";
+    let query = "SELECT bytes FROM v_batches WHERE records = ?1 ORDER BY base_offset DESC LIMIT 1";
     Ok(usize::try_from(connection.query_row(query, [RECORDS], |row| row.get::<_, i64>(0))?)?)
 }
 

@@ -63,6 +63,8 @@ pub(crate) async fn found_here(
         };
         let from = look.from.max(log_start);
         if from < end {
+            // Thousands of groups may look at once. Whoever gets no turn in time asks again.
+            let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn()).await.ok()?;
             let limits = (WORK_LOOK_BYTES, Form::Plain);
             let batches = store.read_as(look.place, from, end, limits).await.ok()?;
             // What retention deleted meanwhile must not pass for what the filter left out.

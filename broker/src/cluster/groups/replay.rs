@@ -50,7 +50,7 @@ fn replay(groups: &mut Groups, batches: &[Batch], from: Offset, end: Offset) -> 
     for record in batches.iter().flat_map(Batch::records) {
         if record.offset >= from && record.offset < end {
             let value = (record.kind != ValueKind::None).then_some(record.value);
-            let age_ms = crate::clock::wall_ms().saturating_sub(record.timestamp_ms);
+            let age_ms = crate::clock::trusted_ms().saturating_sub(record.timestamp_ms);
             groups.replay(record.key.unwrap_or_default(), value, u64::try_from(age_ms).unwrap_or_default());
         }
     }

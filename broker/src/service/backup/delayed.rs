@@ -68,7 +68,7 @@ pub(crate) async fn import(
     })?;
     let to = topic.partition(first.partition)?;
     let (later, known_at) = service.delay_topic(Instant::now() + COMMIT_WAIT / 4).await?;
-    let batch = import.to_batch(to, known_at, crate::clock::wall_ms()).map_err(|error| invalid(&error))?;
+    let batch = import.to_batch(to, known_at, crate::clock::trusted_ms()).map_err(|error| invalid(&error))?;
     let end = u64::from(import.sequence) + u64::from(batch.count());
     match service.append_internal(&later, partition_of(to), batch, COMMIT_WAIT).await {
         Ok(_) => {}

@@ -38,7 +38,7 @@ pub(crate) async fn export(service: &Service, cx: &Context, cursor: u64) -> Serv
 /// Replays the committed log, so that a large export does not hold up the coordinator.
 async fn replayed(service: &Service, partition: TopicPartition) -> ServiceResult<Vec<Progress>> {
     let view = settled_view(service, partition).await?;
-    let (mut groups, mut next, now_ms) = (Groups::new(), view.log_start, crate::clock::wall_ms());
+    let (mut groups, mut next, now_ms) = (Groups::new(), view.log_start, crate::clock::trusted_ms());
     while next < view.high_watermark {
         let batches = service.broker.read(partition, next, view.high_watermark, LOAD_BYTES_MAX).await;
         let batches = batches.map_err(|error| unreadable(&error))?;

@@ -1,6 +1,7 @@
 //! Views for people: they work in the plain `sqlite3` program (3.38 or newer), on a copy or beside a running broker.
 //!
-//! `v_records` takes the stored frames apart in SQL. Sealed and compressed batches stay closed: they are one row of that kind.
+//! `v_records` takes the stored frames apart in SQL. Encrypted and compressed batches stay closed, and so do extents in
+//! other files: each is one row of that kind.
 
 /// Returns the text of a UUID stored as 16 bytes in `column`.
 fn uuid(column: &str) -> String {
@@ -30,30 +31,48 @@ fn little_endian(hex: &str, at: u32, bytes: u32) -> String {
 /// Returns the statements that make all views of `pubsub.sqlite` anew.
 pub(super) fn records() -> String {
     let topic_id = uuid("p.topic_id");
-    let named = "FROM part p LEFT JOIN topic_name n ON n.topic_id = p.topic_id";
-    let batches = format!("{named} JOIN batch b ON b.id >= p.id << 40 AND b.id < (p.id + 1) << 40");
-    // The row of a partition is some batches behind while a broker writes.
-    let log_end = "max(p.log_end, coalesce((SELECT (id & 1099511627775) + count FROM batch
-    WHERE id >= p.id << 40 AND id < (p.id + 1) << 40 ORDER BY id DESC LIMIT 1), 0))";
+    let (topic, named) =
+        (format!("coalesce(n.name, {topic_id})"), "part p LEFT JOIN topic_name n ON n.topic_id = p.topic_id");
+    let both = |columns: &str| format!("SELECT {columns} FROM head_0 UNION ALL SELECT {columns} FROM head_1");
+    let sizes = both("part, base_offset + count AS end_offset, length(data) AS bytes");
+    let batches = both(
+        "part, base_offset, count, leader_epoch, base_ts, max_ts, flags, seal, length(data) AS bytes, NULL AS file, data",
+    );
+    // The row of a partition does not count its batches in the head, and its log end may be behind them.
     format!(
-        "DROP VIEW IF EXISTS v_topics; DROP VIEW IF EXISTS v_partitions;
-DROP VIEW IF EXISTS v_batches; DROP VIEW IF EXISTS v_records;
-CREATE VIEW v_topics AS SELECT coalesce(n.name, {topic_id}) AS topic, {topic_id} AS topic_id, count(*) AS partitions,
-    sum({log_end} - p.log_start) AS records, sum(p.bytes) AS bytes {named} GROUP BY p.topic_id;
-CREATE VIEW v_partitions AS SELECT coalesce(n.name, {topic_id}) AS topic, {topic_id} AS topic_id, p.no AS \"partition\",
-    p.leader_epoch, p.log_start, p.hw AS high_watermark, {log_end} AS log_end, {log_end} - p.log_start AS records, p.bytes {named};
-CREATE VIEW v_batches AS SELECT coalesce(n.name, {topic_id}) AS topic, p.no AS \"partition\",
-    b.id & 1099511627775 AS base_offset, (b.id & 1099511627775) + b.count AS end_offset, b.count AS records, b.leader_epoch,
-    b.base_ts AS base_timestamp_ms, b.max_ts AS max_timestamp_ms, length(b.data) AS bytes, b.seal IS NOT NULL AS sealed
-    {batches} WHERE (b.id & 1099511627775) + b.count > p.log_start;
+        "DROP VIEW IF EXISTS v_topics; DROP VIEW IF EXISTS v_partitions; DROP VIEW IF EXISTS v_batches;
+DROP VIEW IF EXISTS v_records; DROP VIEW IF EXISTS stored;
+CREATE VIEW v_partitions AS SELECT topic, topic_id, no AS \"partition\", leader_epoch, log_start, hw AS high_watermark, log_end,
+    log_end - log_start AS records, bytes
+FROM (SELECT {topic} AS topic, {topic_id} AS topic_id, p.no, p.leader_epoch, p.log_start, p.hw,
+        max(p.log_end, coalesce(h.end_offset, 0)) AS log_end, p.bytes + coalesce(h.bytes, 0) AS bytes
+    FROM {named} LEFT JOIN (SELECT s.part, max(s.end_offset) AS end_offset, sum(s.bytes) AS bytes
+        FROM ({sizes}) s JOIN part q ON q.id = s.part WHERE s.end_offset > q.log_start GROUP BY s.part) h ON h.part = p.id);
+CREATE VIEW v_topics AS SELECT topic, topic_id, count(*) AS partitions, sum(records) AS records, sum(bytes) AS bytes
+    FROM v_partitions GROUP BY topic_id;
+CREATE VIEW stored AS SELECT {topic} AS topic, p.no, p.hw, p.log_start, b.*
+    FROM (SELECT part, start_offset AS base_offset, end_offset - start_offset AS count, NULL AS leader_epoch,
+            nullif(min_ts, -9223372036854775807) AS base_ts, nullif(max_ts, 9223372036854775807) AS max_ts, 0 AS flags, NULL AS seal,
+            bytes, printf('segments/%08d.sqlite', segment) AS file, NULL AS data FROM extent UNION ALL {batches}) b
+    CROSS JOIN {named} WHERE p.id = b.part AND b.base_offset + b.count > p.log_start;
 {}",
-        v_records(&topic_id, &batches)
+        over_stored()
+    )
+}
+
+/// Returns the statements that make the views of a segment. It does not know which of its records are committed or deleted.
+pub(super) fn segment() -> String {
+    format!(
+        "CREATE VIEW stored AS SELECT p.topic, p.no, NULL AS hw, 0 AS log_start, b.*, length(b.data) AS bytes, NULL AS file
+    FROM batch b CROSS JOIN part p ON p.id = b.part;
+{}",
+        over_stored()
     )
 }
 
 /// A batch is a header of 68 bytes and frames of 21 bytes and a body; the flag 512 only says that compaction took some of them. The inner query walks the frames of one batch and
 /// keeps where each one is and its first 21 bytes; `json_each` makes rows of that, because no join may refer to its left side.
-fn v_records(topic_id: &str, batches: &str) -> String {
+fn over_stored() -> String {
     let next = format!("f.at + 4 + {}", little_endian("f.head", 0, 4));
     let length = little_endian("r.head", 0, 4);
     let offset = little_endian("r.head", 4, 4);
@@ -62,7 +81,10 @@ fn v_records(topic_id: &str, batches: &str) -> String {
     let key_length = little_endian("r.head", 13, 4);
     let headers_length = little_endian("r.head", 17, 4);
     format!(
-        "CREATE VIEW v_records AS
+        "CREATE VIEW v_batches AS SELECT topic, no AS \"partition\", base_offset, base_offset + count AS end_offset, count AS records,
+    leader_epoch, base_ts AS base_timestamp_ms, max_ts AS max_timestamp_ms, bytes, iif(file IS NULL, seal IS NOT NULL, NULL) AS sealed,
+    iif(file IS NULL, 'batch', 'segment') AS kind, file FROM stored;
+CREATE VIEW v_records AS
 SELECT topic, \"partition\", base + offset_delta AS \"offset\", base_ts + timestamp_delta AS timestamp_ms,
     strftime('%Y-%m-%dT%H:%M:%fZ', (base_ts + timestamp_delta) / 1000.0, 'unixepoch') AS time, leader_epoch,
     base + offset_delta < hw AS committed,
@@ -70,19 +92,20 @@ SELECT topic, \"partition\", base + offset_delta AS \"offset\", base_ts + timest
     CASE WHEN closed IS NOT NULL THEN NULL WHEN headers_length = 0 THEN '{{}}'
         ELSE CAST(substr(data, body + key_length, headers_length) AS TEXT) END AS headers,
     CASE WHEN closed IS NOT NULL THEN closed WHEN kind & 3 = 1 THEN 'json' WHEN kind & 3 = 2 THEN 'bytes' ELSE 'none' END AS kind,
-    CASE WHEN closed IS NOT NULL THEN NULL
+    CASE WHEN closed IS NOT NULL THEN file
         WHEN kind & 3 = 1 THEN CAST(substr(data, body + key_length + headers_length, rest - key_length - headers_length) AS TEXT)
         WHEN kind & 3 = 2 THEN substr(data, body + key_length + headers_length, rest - key_length - headers_length)
         END AS value
-FROM (SELECT r.topic, r.no AS \"partition\", r.base, r.base_ts, r.leader_epoch, r.hw, r.log_start, r.data, r.closed,
+FROM (SELECT r.topic, r.no AS \"partition\", r.base, r.base_ts, r.leader_epoch, r.hw, r.log_start, r.data, r.closed, r.file,
         CASE WHEN r.closed IS NOT NULL THEN 0 ELSE {offset} END AS offset_delta, CASE WHEN r.closed IS NOT NULL THEN 0 ELSE {timestamp} END AS timestamp_delta,
         {kind} AS kind, {key_length} AS key_length, {headers_length} AS headers_length,
         r.at + 21 AS body, {length} - 17 AS rest, r.end_offset
-    FROM (SELECT coalesce(n.name, {topic_id}) AS topic, p.no, p.hw, p.log_start, b.id & 1099511627775 AS base, b.base_ts,
-            b.leader_epoch, b.data, CASE WHEN b.seal IS NOT NULL THEN 'sealed' WHEN b.flags & 65023 <> 0 THEN 'compressed' END AS closed,
-            (b.id & 1099511627775) + b.count AS end_offset,
-            json_extract(frame.value, '$[0]') AS at, json_extract(frame.value, '$[1]') AS head
-        {batches} AND length(b.data) > 68 JOIN json_each(CASE WHEN b.seal IS NOT NULL OR b.flags & 65023 <> 0 THEN '[[69, \"\"]]' ELSE (
+    FROM (SELECT b.topic, b.no, b.hw, b.log_start, b.base_offset AS base, b.base_ts, b.leader_epoch, b.data, b.file,
+            CASE WHEN b.file IS NOT NULL THEN 'segment' WHEN b.seal IS NOT NULL THEN 'sealed'
+                WHEN b.flags & 65023 <> 0 THEN 'compressed' END AS closed,
+            b.base_offset + b.count AS end_offset, json_extract(frame.value, '$[0]') AS at, json_extract(frame.value, '$[1]') AS head
+        FROM stored b JOIN json_each(CASE WHEN b.bytes <= 68 THEN '[]'
+            WHEN b.file IS NOT NULL OR b.seal IS NOT NULL OR b.flags & 65023 <> 0 THEN '[[69, \"\"]]' ELSE (
             WITH RECURSIVE f(at, head) AS (
                 SELECT 69, hex(substr(b.data, 69, 21))
                 UNION ALL SELECT {next}, hex(substr(b.data, {next}, 21)) FROM f WHERE {next} <= length(b.data))

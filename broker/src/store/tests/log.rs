@@ -3,10 +3,11 @@
 use super::*;
 use std::sync::atomic::AtomicBool;
 
-fn large(base: Offset, bytes: usize) -> Batch {
-    let mut builder = BatchBuilder::new();
-    builder.push(None, b"", ValueKind::Bytes, &vec![b'x'; bytes]);
-    builder.build(base, LeaderEpoch(1), 1_700_000_000_000).unwrap()
+/// Returns writes of 1 MiB in all, spread over so many partitions of a topic that they go to the head.
+fn through_head(of: TopicPartition, base: Offset) -> Vec<ReplicaWrite> {
+    (0..64)
+        .map(|partition| append(TopicPartition { partition, ..of }, 0, vec![large(base, 16 << 10)]))
+        .collect()
 }
 
 /// Reads the file such that at each moment somebody has a view of it, none for longer than some milliseconds.
@@ -37,7 +38,7 @@ async fn readers_that_overlap_do_not_make_the_log_grow() {
     };
     let mut longest = 0;
     for base in 0..96 {
-        write(&opened.store, vec![append(A, 0, vec![large(base, 1 << 20)])]).await.unwrap();
+        write(&opened.store, through_head(A, base)).await.unwrap();
         longest = longest.max(opened.store.stats().wal_bytes);
     }
     stop.store(true, Ordering::Relaxed);
@@ -55,13 +56,13 @@ async fn one_who_reads_for_long_holds_nobody_up_and_the_log_is_short_again_after
     reader.execute_batch("BEGIN; SELECT count(*) FROM part").unwrap();
     let started = std::time::Instant::now();
     for base in 0..40 {
-        write(&opened.store, vec![append(A, 0, vec![large(base, 1 << 20)])]).await.unwrap();
+        write(&opened.store, through_head(A, base)).await.unwrap();
     }
     assert!(opened.store.stats().wal_bytes > 32 << 20);
     assert!(started.elapsed() < PATIENCE);
     reader.execute_batch("COMMIT").unwrap();
     for base in 40..44 {
-        write(&opened.store, vec![append(A, 0, vec![large(base, 1 << 20)])]).await.unwrap();
+        write(&opened.store, through_head(A, base)).await.unwrap();
     }
     assert!(opened.store.stats().wal_bytes <= 33 << 20, "{:?}", opened.store.stats());
     close(opened).await;
@@ -71,8 +72,8 @@ async fn one_who_reads_for_long_holds_nobody_up_and_the_log_is_short_again_after
 async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
-    for base in 0..32 {
-        write(&opened.store, vec![append(A, 0, vec![large(base, 1 << 20)])]).await.unwrap();
+    for base in 0..24 {
+        write(&opened.store, through_head(A, base)).await.unwrap();
     }
     close(opened).await;
     let opened = open(config(dir.path())).unwrap();
@@ -81,7 +82,7 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
     file.set_len(1 << 20).unwrap();
     let mut last = Ok(());
     for base in 32..48 {
-        last = write(&opened.store, vec![append(B, 0, vec![large(base - 32, 1 << 20)])]).await;
+        last = write(&opened.store, through_head(B, base - 32)).await;
         if last.is_err() {
             break;
         }
@@ -112,38 +113,52 @@ async fn records_that_the_disk_does_not_give_back_are_damaged_and_others_are_rea
     let opened = open(config(dir.path())).unwrap();
     let batches = (0..4).map(|base| large(base, 100_000)).collect();
     write(&opened.store, vec![append(A, 0, batches)]).await.unwrap();
+    opened.store.drain(true).await;
     close(opened).await;
     let opened = open(config(dir.path())).unwrap();
     let ends = |batches: Vec<Batch>| batches.last().unwrap().end_offset();
-    // Each reader has looked at the file before: one that maps it would be ended by a signal now.
-    for _ in 0..9 {
-        assert_eq!(ends(opened.store.read(A, 0, 1, 1).await.unwrap()), 1);
-    }
-    let file = std::fs::OpenOptions::new().write(true).open(dir.path().join("pubsub.sqlite")).unwrap();
-    let length = file.metadata().unwrap().len();
-    file.set_len(length - 3 * 8_192).unwrap();
+    let file =
+        std::fs::OpenOptions::new().write(true).open(dir.path().join("segments/00000001.sqlite")).unwrap();
+    let pages = [0xff; 3 * 16_384];
+    std::os::unix::fs::FileExt::write_all_at(
+        &file,
+        &pages,
+        file.metadata().unwrap().len() - pages.len() as u64,
+    )
+    .unwrap();
     assert_eq!(ends(opened.store.read(A, 0, 4, usize::MAX).await.unwrap()), 3);
     let damaged = opened.store.read(A, 3, 4, usize::MAX).await;
     assert!(matches!(damaged, Err(StoreError::Corrupt { partition: A, base_offset: 3, .. })), "{damaged:?}");
-    file.set_len(length).unwrap();
+    assert!(opened.store.mend(A, large(3, 100_000)).await.unwrap());
+    assert_eq!(ends(opened.store.read(A, 0, 4, usize::MAX).await.unwrap()), 4);
+    close(opened).await;
 }
 
 #[tokio::test]
 async fn a_damaged_batch_is_replaced_by_the_same_one_and_by_no_other() {
-    let dir = TempDir::new().unwrap();
-    let mut opened = open(config(dir.path())).unwrap();
-    let good = batch(2, 3, 1);
-    write(&opened.store, vec![append(A, 0, vec![batch(0, 2, 1), good.clone()])]).await.unwrap();
-    let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-    file.execute("UPDATE batch SET data = replace(data, 'at', 'as') WHERE count = 3", []).unwrap();
-    let damaged = opened.store.read(A, 2, 5, 1).await;
-    assert!(matches!(damaged, Err(StoreError::Corrupt { base_offset: 2, .. })), "{damaged:?}");
-    assert_eq!(opened.damaged.recv().await, Some((A, 2)));
-    for other in [batch(2, 3, 2), batch(2, 2, 1), batch(3, 3, 1)] {
-        assert!(!opened.store.mend(A, other).await.unwrap());
+    for (flushes, file, table) in
+        [(false, "pubsub.sqlite", "head_0"), (true, "segments/00000001.sqlite", "batch")]
+    {
+        let dir = TempDir::new().unwrap();
+        let opened = open(config(dir.path())).unwrap();
+        let all = vec![batch(0, 2, 1), batch(2, 3, 1), batch(5, 1, 1)];
+        write(&opened.store, vec![append(A, 0, all.clone())]).await.unwrap();
+        opened.store.drain(flushes).await;
+        close(opened).await;
+        flip(&dir.path().join(file), table, 2, 90);
+        let mut opened = open(config(dir.path())).unwrap();
+        let damaged = opened.store.read(A, 2, 5, 1).await;
+        assert!(matches!(damaged, Err(StoreError::Corrupt { base_offset: 2, .. })), "{damaged:?}");
+        assert_eq!(opened.damaged.recv().await, Some((A, 2)));
+        for other in [batch(2, 3, 2), batch(2, 2, 1), batch(3, 3, 1)] {
+            assert!(!opened.store.mend(A, other).await.unwrap());
+        }
+        assert!(!opened.store.mend(B, all[1].clone()).await.unwrap());
+        assert!(opened.store.mend(A, all[1].clone()).await.unwrap());
+        assert_eq!(opened.store.read(A, 0, 6, usize::MAX).await.unwrap(), all);
+        close(opened).await;
+        let opened = open(config(dir.path())).unwrap();
+        assert_eq!(opened.store.read(A, 0, 6, usize::MAX).await.unwrap(), all);
+        close(opened).await;
     }
-    assert!(!opened.store.mend(B, good.clone()).await.unwrap());
-    assert!(opened.store.mend(A, good.clone()).await.unwrap());
-    assert_eq!(opened.store.read(A, 2, 5, 1).await.unwrap(), [good]);
-    close(opened).await;
 }

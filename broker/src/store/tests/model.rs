@@ -28,6 +28,12 @@ enum Step {
     /// Raise the log start by so many records.
     Trim(u64),
     Delete,
+    /// A batch of that many bytes, which may bypass the head.
+    Large(usize),
+    /// Finish background work, with or without flushing the head.
+    Drain(bool),
+    /// Replace some batches by a gap: the index of the first, and how many.
+    Compact(usize, usize),
     /// Leave the process as it is, and go on with a copy of its files.
     Crash,
     Close,
@@ -41,6 +47,9 @@ fn step() -> impl Strategy<Value = Step> {
         1 => (0..9_u64).prop_map(Step::Reset),
         3 => (1..9_u64).prop_map(Step::Trim),
         1 => Just(Step::Delete),
+        4 => (100..3_000_usize).prop_map(Step::Large),
+        2 => any::<bool>().prop_map(Step::Drain),
+        3 => (0..20_usize, 1..5_usize).prop_map(|(first, count)| Step::Compact(first, count)),
         1 => Just(Step::Crash),
         1 => Just(Step::Close),
     ]
@@ -92,7 +101,12 @@ impl Model {
                 write.delete = true;
                 return write;
             }
-            Step::Crash | Step::Close => {}
+            Step::Large(bytes) => {
+                let batch =
+                    large(self.log_end, *bytes).placed(self.log_end, LeaderEpoch(self.leader_epoch), 5);
+                self.take(&mut write, batch);
+            }
+            Step::Crash | Step::Close | Step::Drain(_) | Step::Compact(..) => {}
         }
         write.remember(&mut self.producers);
         self.stored = true;
@@ -111,6 +125,26 @@ impl Model {
         self.log_end = batch.end_offset();
         self.batches.push(batch.clone());
         write.batches.push(batch);
+    }
+
+    /// Returns the changes that turn some batches into a gap, or into several.
+    fn compact(&self, first: usize, count: usize) -> Vec<Change> {
+        let first = first % self.batches.len().max(1);
+        let mut changes = Vec::<Change>::new();
+        for old in self.batches.iter().skip(first).take(count).filter(|old| old.base_offset() % 5 != 4) {
+            let before = changes.iter_mut().rev().find_map(|change| change.new.as_mut());
+            let before = before.filter(|gap| gap.end_offset() == old.base_offset());
+            let gap = old.gap_after(before.as_deref());
+            let new = match before.filter(|_| gap.base_offset() < old.base_offset()) {
+                Some(before) => {
+                    *before = gap;
+                    None
+                }
+                None => Some(gap),
+            };
+            changes.push(Change { old: old.clone(), new });
+        }
+        changes
     }
 
     fn as_stored(&self, partition: TopicPartition) -> Option<StoredReplica> {
@@ -137,7 +171,8 @@ async fn compare(store: &Store, partition: TopicPartition, model: &Model, from: 
     assert_eq!(read.unwrap().iter().collect::<Vec<_>>(), expected);
 }
 
-async fn run(steps: Vec<(bool, Step)>, sealed: bool) {
+async fn run(steps: Vec<(bool, Step)>, sealed: bool, segment_bytes: u64) {
+    let open = |config| open_tuned(config, Tuning { segment_bytes });
     let config_of = |dir: &Path| if sealed { with_key(dir, KEY_1) } else { config(dir) };
     let mut dirs = vec![TempDir::new().unwrap()];
     let mut opened = open(config_of(dirs[0].path())).unwrap();
@@ -146,7 +181,7 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool) {
         if matches!(step, Step::Crash | Step::Close) {
             let before = opened;
             if matches!(step, Step::Crash) {
-                dirs.push(copy_of(dirs[dirs.len() - 1].path()));
+                dirs.push(copy_of(&before.store).await);
                 drop(before);
             } else {
                 close(before).await;
@@ -155,6 +190,23 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool) {
             let expected: Vec<_> =
                 models.iter().filter_map(|(partition, model)| model.as_stored(*partition)).collect();
             assert_eq!(opened.replicas, expected);
+        } else if let Step::Drain(flushes) = step {
+            opened.store.drain(flushes).await;
+            let sizes = opened.store.sizes();
+            for (partition, model) in models.iter().filter(|(_, model)| model.stored) {
+                let bytes =
+                    model.batches.iter().map(|batch| batch.bytes().len() + if sealed { 28 } else { 0 });
+                assert_eq!(sizes[partition], bytes.sum::<usize>() as u64);
+            }
+        } else if let Step::Compact(first, count) = step {
+            let (partition, model) = &mut models[usize::from(second)];
+            let changes = model.compact(first, count);
+            // A flush that is under way may refuse it.
+            if opened.store.compact(*partition, 0, changes.clone(), None).await.unwrap() {
+                model.batches.retain(|batch| changes.iter().all(|change| change.old != *batch));
+                model.batches.extend(changes.into_iter().filter_map(|change| change.new));
+                model.batches.sort_by_key(Batch::base_offset);
+            }
         } else {
             let (partition, model) = &mut models[usize::from(second)];
             let planned = model.plan(*partition, &step);
@@ -169,10 +221,14 @@ async fn run(steps: Vec<(bool, Step)>, sealed: bool) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn the_store_holds_what_a_list_would(steps in prop::collection::vec((any::<bool>(), step()), 1..25), sealed: bool) {
+    fn the_store_holds_what_a_list_would(
+        steps in prop::collection::vec((any::<bool>(), step()), 1..60),
+        sealed: bool,
+        segment_bytes in prop::sample::select(vec![4_096, 16_384, SMALL, 64 << 20]),
+    ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
-        runtime.block_on(run(steps, sealed));
+        runtime.block_on(run(steps, sealed, segment_bytes));
     }
 }

@@ -101,7 +101,7 @@ async fn a_log_that_lost_its_end_or_its_start_is_refused() {
         write(&opened.store, vec![append(A, 0, vec![batch(0, 2, 1), batch(2, 2, 1)])]).await.unwrap();
         close(opened).await;
         let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-        file.execute("DELETE FROM batch WHERE id = ?1", [(1_i64 << 40) | lost]).unwrap();
+        file.execute("DELETE FROM head_0 WHERE base_offset = ?1", [lost]).unwrap();
         drop(file);
         let refused = open(config(dir.path())).unwrap_err();
         assert!(matches!(refused, OpenError::Damaged { partition: A, .. }), "{refused}");

@@ -3,6 +3,7 @@
 use super::*;
 use pubsub_core::control::Event;
 use pubsub_core::control::image::{Image, ImageHash, TopicConfig, TopicEntry, Topics};
+use pubsub_core::ids::{At, ControllerEpoch, StorageId};
 use pubsub_core::ids::{ClusterId, TopicName, Voter};
 use pubsub_core::limits::EVENTS_MAX;
 use std::collections::BTreeMap;
@@ -41,7 +42,7 @@ async fn a_promise_survives_a_crash_and_is_never_taken_back() {
     hard.committed = At { epoch: ControllerEpoch(4), version: 2 };
     opened.meta.persist(&hard).unwrap();
 
-    let crashed = copy_of(dir.path());
+    let crashed = copy_of(&opened.store).await;
     let again = open(config(crashed.path())).unwrap();
     assert_eq!(again.hard, Hard { boot: 2, ..hard.clone() });
     close(again).await;

@@ -6,6 +6,9 @@ use super::*;
 async fn sealed_batches_open_only_with_their_key() {
     let dir = TempDir::new().unwrap();
     let opened = open(config(dir.path())).unwrap();
+    // These leave their plaintext in free pages of the head.
+    write(&opened.store, vec![append(B, 0, vec![batch(0, 3_000, 1)])]).await.unwrap();
+    opened.store.drain(true).await;
     write(&opened.store, vec![append(A, 0, vec![batch(0, 2, 1)])]).await.unwrap();
     close(opened).await;
 
@@ -16,11 +19,21 @@ async fn sealed_batches_open_only_with_their_key() {
         opened.store.read(A, 0, 9, usize::MAX).await.unwrap(),
         [batch(0, 2, 1), batch(2, 2, 1), batch(4, 1, 1)]
     );
-    assert_eq!(opened.store.plaintext_batches().await.unwrap(), 1);
+    opened.store.drain(false).await;
+    assert_eq!(
+        opened.store.plaintext_batches().await.unwrap(),
+        0,
+        "what was written before the key is encrypted too"
+    );
     close(opened).await;
-    let file = std::fs::read(dir.path().join("pubsub.sqlite")).unwrap();
-    let holds = |text: &[u8]| file.windows(text.len()).any(|window| window == text);
-    assert!(holds(b"{\"at\":1}") && !holds(b"{\"at\":2}"), "only what was written before the key is legible");
+    let paths = Paths::new(dir.path());
+    for file in
+        paths.segment_files().unwrap().into_iter().map(|id| paths.segment(id)).chain([paths.records.clone()])
+    {
+        let content = std::fs::read(&file).unwrap();
+        let holds = |text: &[u8]| content.windows(text.len()).any(|window| window == text);
+        assert!(!holds(b"{\"at\":"), "{} has plaintext", file.display());
+    }
 
     let without = open(config(dir.path())).unwrap_err().to_string();
     assert!(
@@ -41,10 +54,14 @@ async fn sealed_batches_open_only_with_their_key() {
         spans(&opened.store.read(A, 0, 9, usize::MAX).await.unwrap()),
         [(0, 2), (2, 4), (4, 5), (5, 6)]
     );
-    write(&opened.store, vec![bare(A, 5, 6)]).await.unwrap();
+    opened.store.drain(false).await;
+    let used = opened.store.bytes_by_key().await.unwrap();
+    assert_eq!(used, [(key(KEY_2).id().to_string(), opened.store.sizes().values().sum())].into());
     close(opened).await;
-    // Nothing needs the older key any more.
-    close(open(with_key(dir.path(), KEY_2)).unwrap()).await;
+    // Nothing needs the older key any more, although no record was deleted.
+    let opened = open(with_key(dir.path(), KEY_2)).unwrap();
+    assert_eq!(opened.store.read(A, 0, 9, usize::MAX).await.unwrap().len(), 4);
+    close(opened).await;
 }
 
 #[tokio::test]
@@ -58,7 +75,7 @@ async fn a_flipped_byte_is_never_served() {
             .await
             .unwrap();
         close(opened).await;
-        flip(dir.path(), 2, at);
+        flip(&dir.path().join("pubsub.sqlite"), "head_0", 2, at);
         let opened = open(config.clone()).unwrap();
         assert_eq!(spans(&opened.store.read(A, 0, 6, usize::MAX).await.unwrap()), [(0, 2)]);
         let damaged = opened.store.read(A, 2, 6, usize::MAX).await;
@@ -66,19 +83,9 @@ async fn a_flipped_byte_is_never_served() {
         assert!(expected, "byte {at}, sealed {seal}: {damaged:?}");
         assert_eq!(spans(&opened.store.read(A, 4, 6, usize::MAX).await.unwrap()), [(4, 6)]);
         close(opened).await;
-        flip(dir.path(), 4, at);
+        flip(&dir.path().join("pubsub.sqlite"), "head_0", 4, at);
         assert!(matches!(open(config), Err(OpenError::Damaged { partition: A, .. })));
     }
-}
-
-/// Flips a byte of the stored batch at `base` of the file's first log.
-fn flip(dir: &Path, base: i64, at: usize) {
-    let file = Connection::open(dir.join("pubsub.sqlite")).unwrap();
-    let id = (1 << 40) | base;
-    let mut data: Vec<u8> =
-        file.query_row("SELECT data FROM batch WHERE id = ?1", [id], |row| row.get(0)).unwrap();
-    data[at] ^= 1;
-    file.execute("UPDATE batch SET data = ?1 WHERE id = ?2", rusqlite::params![data, id]).unwrap();
 }
 
 #[tokio::test]
@@ -93,7 +100,7 @@ async fn a_sealed_batch_in_another_place_does_not_open() {
     .unwrap();
     close(opened).await;
     let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-    let sql = "UPDATE batch SET data = (SELECT data FROM batch WHERE id = 1 << 40) WHERE id = 2 << 40";
+    let sql = "UPDATE head_0 SET data = (SELECT data FROM head_0 WHERE part = 1) WHERE part = 2 AND base_offset = 0";
     assert_eq!(file.execute(sql, []).unwrap(), 1);
     drop(file);
     let opened = open(with_key(dir.path(), KEY_1)).unwrap();
@@ -121,7 +128,7 @@ async fn no_two_batches_are_sealed_with_the_same_key_and_nonce() {
         close(opened).await;
     }
     let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
-    let sql = "SELECT count(DISTINCT hex(k.salt) || hex(substr(b.data, 1, 12))) FROM batch b JOIN key k ON k.seal = b.seal";
+    let sql = "SELECT count(DISTINCT hex(k.salt) || hex(substr(b.data, 1, 12))) FROM head_0 b JOIN key k ON k.seal = b.seal";
     let pairs: i64 = file.query_row(sql, [], |row| row.get(0)).unwrap();
     assert_eq!(pairs, 60);
 }

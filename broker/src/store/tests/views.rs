@@ -103,3 +103,85 @@ async fn sealed_batches_are_listed_but_stay_closed() {
     assert_eq!(rows(&file, "SELECT sum(sealed) FROM v_batches"), ["2"]);
     close(opened).await;
 }
+
+#[tokio::test]
+async fn a_moved_range_names_its_file_which_has_views_of_its_own() {
+    let dir = TempDir::new().unwrap();
+    let opened = volume(dir.path()).await;
+    let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
+    let records =
+        "SELECT topic, offset, time, substr(key, 1, 10), headers, kind, value FROM v_records ORDER BY 1, 2";
+    let overview = ["SELECT * FROM v_topics", "SELECT * FROM v_partitions"];
+    let (before, listed) = (rows(&file, records), overview.map(|sql| rows(&file, sql)));
+    opened.store.drain(true).await;
+    assert_eq!(overview.map(|sql| rows(&file, sql)), listed);
+    let moved = "SELECT offset, kind, key, value FROM v_records WHERE topic = 'orders'";
+    assert_eq!(rows(&file, moved), ["0|segment|NULL|segments/00000001.sqlite"]);
+    let moved = "SELECT base_offset, end_offset, kind, file FROM v_batches WHERE topic = 'orders'";
+    assert_eq!(rows(&file, moved), ["0|6|segment|segments/00000001.sqlite"]);
+    let mut in_segment =
+        rows(&Connection::open(dir.path().join("segments/00000001.sqlite")).unwrap(), records);
+    assert!(in_segment.remove(1).starts_with("orders|0|"), "the file does not know the log start");
+    assert_eq!(in_segment, before);
+    close(opened).await;
+}
+
+fn inspected(inspector: &Inspector, sql: &str) -> Vec<String> {
+    let cell = |cell: &Cell<'_>| match cell {
+        Cell::Null => "NULL".to_owned(),
+        Cell::Integer(value) => value.to_string(),
+        Cell::Real(value) => value.to_string(),
+        Cell::Text(text) => String::from_utf8_lossy(text).into_owned(),
+        Cell::Blob(bytes) => format!("{bytes:?}"),
+    };
+    let mut lines = Vec::new();
+    let found = inspector.query(sql, &[], |_, cells| {
+        lines.push(cells.iter().map(cell).collect::<Vec<_>>().join("|"));
+        std::ops::ControlFlow::Continue(())
+    });
+    found.map(|()| lines).unwrap()
+}
+
+#[tokio::test]
+async fn the_inspector_shows_what_the_views_of_one_file_would() {
+    let dir = TempDir::new().unwrap();
+    let opened = volume(dir.path()).await;
+    let file = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
+    let queries = ["v_topics", "v_partitions", "v_batches", "v_records"]
+        .map(|view| format!("SELECT * FROM {view} ORDER BY 1, 2, 3"));
+    let expected = queries.each_ref().map(|sql| rows(&file, sql));
+    for flushes in [false, true] {
+        opened.store.drain(flushes).await;
+        let inspector = Inspector::open(dir.path(), &[]).unwrap();
+        assert_eq!(queries.each_ref().map(|sql| inspected(&inspector, sql)), expected);
+    }
+    close(opened).await;
+}
+
+#[tokio::test]
+async fn the_inspector_follows_batches_that_move_and_names_corrupt_ones() {
+    let dir = TempDir::new().unwrap();
+    let opened = open_small(with_key(dir.path(), KEY_1)).unwrap();
+    for base in 0..40 {
+        write(&opened.store, vec![append(A, 0, vec![large(base, 100_000)])]).await.unwrap();
+    }
+    let [with, without] = [&[key(KEY_1)][..], &[]].map(|keys| Inspector::open(dir.path(), keys).unwrap());
+    write(&opened.store, vec![bare(A, 11, 40)]).await.unwrap();
+    opened.store.drain(true).await;
+    close(opened).await;
+    let summary = "SELECT kind, count(*), min(offset), sum(length(value)) FROM v_records GROUP BY kind";
+    assert_eq!(inspected(&with, summary), ["bytes|29|11|2900000"]);
+    assert_eq!(inspected(&without, summary), ["sealed|29|11|NULL"]);
+    let catalog = Connection::open(dir.path().join("pubsub.sqlite")).unwrap();
+    flip(
+        &dir.path().join(&rows(&catalog, "SELECT file FROM v_batches WHERE end_offset = 40")[0]),
+        "batch",
+        39,
+        500,
+    );
+    let found = Inspector::open(dir.path(), &[key(KEY_1)]).unwrap().verify(|_, _| true).unwrap().remove(0);
+    assert_eq!(
+        (found.batches, found.problems),
+        (28, vec!["offsets 39 to 39: it cannot be decrypted".to_owned()])
+    );
+}

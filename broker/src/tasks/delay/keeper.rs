@@ -102,7 +102,7 @@ impl Keeper {
         while self.learned < end {
             let batches =
                 self.service.cluster_layer().read(self.led.0, self.learned, end, READ_BYTES).await.ok()?;
-            let (now, wall_ms) = (self.now(), before_term.then(crate::clock::wall_ms));
+            let (now, wall_ms) = (self.now(), before_term.then(crate::clock::trusted_ms));
             for record in batches.iter().flat_map(Batch::records) {
                 if (self.learned..end).contains(&record.offset) {
                     self.later.learn(now, wall_ms, &record);

@@ -31,5 +31,5 @@ async fn age(service: &Service, place: TopicPartition, offset: Offset) -> Option
     let cursor = Cursor::new(place, offset);
     let page = Reading::of(service, &topic, &SYSTEM).page(cursor, Instant::now()).await.ok()?;
     let published_ms = page.records().next()?.timestamp_ms;
-    Some(u64::try_from(crate::clock::wall_ms().saturating_sub(published_ms)).unwrap_or_default() / 1_000)
+    Some(u64::try_from(crate::clock::trusted_ms().saturating_sub(published_ms)).unwrap_or_default() / 1_000)
 }

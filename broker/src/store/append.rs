@@ -1,0 +1,231 @@
+//! Appending batches to segments. Busy topics have their own, so that deleting their records deletes files; the others share one.
+
+use super::catalog::{Extent, PLAINTEXT, Usage};
+use super::error::StoreError;
+use super::numbers::{integer, unsigned};
+use super::row::Row;
+use super::schema;
+use super::segment::SegmentFile;
+use super::shared::Shared;
+
+use pubsub_core::ids::{TopicId, TopicPartition};
+use rusqlite::{Connection, OptionalExtension, params};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Topics that have an open segment of their own, for each kind of append.
+const OWNERS_MAX: usize = 8;
+/// After this time without appends, a topic's segment may be closed for another topic's.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// Consecutive batches of one replica.
+pub(super) struct Run<'a> {
+    pub(super) partition: TopicPartition,
+    pub(super) part: i64,
+    pub(super) rows: Vec<&'a Row>,
+}
+
+/// What the catalog must record of an append.
+#[derive(Default)]
+pub(super) struct Appended {
+    /// The extents of each run.
+    pub(super) extents: Vec<Vec<Extent>>,
+    pub(super) usage: Vec<Usage>,
+}
+
+/// The segments that one kind of append fills. A segment that was closed is never appended to again.
+#[derive(Default)]
+pub(super) struct Appender {
+    /// By owner; `None` is the shared one.
+    open: BTreeMap<Option<TopicId>, OpenSegment>,
+}
+
+impl Appender {
+    /// Opens the segments for an append. Each topic comes with whether it should have its own.
+    pub(super) fn prepare(
+        &mut self,
+        shared: &Shared,
+        topics: &BTreeMap<TopicId, bool>,
+        mut register: impl FnMut() -> Result<i64, StoreError>,
+    ) -> Result<(), StoreError> {
+        let bytes_max = shared.tuning.segment_bytes;
+        self.open.retain(|_, segment| segment.usage.bytes < bytes_max);
+        for (topic, _) in topics.iter().filter(|(_, is_busy)| **is_busy) {
+            if !self.open.contains_key(&Some(*topic)) && self.make_space(topics, bytes_max) {
+                self.open.insert(Some(*topic), OpenSegment::create(shared, register()?)?);
+            }
+        }
+        let needs_shared = topics.keys().any(|topic| !self.open.contains_key(&Some(*topic)));
+        if needs_shared && !self.open.contains_key(&None) {
+            self.open.insert(None, OpenSegment::create(shared, register()?)?);
+        }
+        Ok(())
+    }
+
+    /// Returns whether another topic can have its own segment. None is closed while it is both small and in use: with many busy
+    /// topics, each append would then create a file.
+    fn make_space(&mut self, needed: &BTreeMap<TopicId, bool>, bytes_max: u64) -> bool {
+        if self.open.keys().flatten().count() < OWNERS_MAX {
+            return true;
+        }
+        let closable = self.open.iter().filter(|(owner, segment)| {
+            owner.is_some_and(|topic| !needed.contains_key(&topic))
+                && (segment.usage.bytes >= bytes_max / 8 || segment.used.elapsed() >= IDLE)
+        });
+        let oldest = closable.min_by_key(|(_, segment)| segment.used).map(|(owner, _)| *owner);
+        oldest.is_some_and(|owner| self.open.remove(&owner).is_some())
+    }
+
+    /// Appends and syncs runs of prepared topics. `names` is a connection to `pubsub.sqlite`.
+    ///
+    /// # Errors
+    /// SQLite's own. The segment is then closed, so that a retry uses a new one.
+    pub(super) fn append(
+        &mut self,
+        shared: &Shared,
+        names: &Connection,
+        runs: &[Run<'_>],
+    ) -> Result<Appended, StoreError> {
+        let mut by_owner = BTreeMap::<_, Vec<usize>>::new();
+        for (index, run) in runs.iter().enumerate().filter(|(_, run)| !run.rows.is_empty()) {
+            let owner = Some(run.partition.topic).filter(|topic| self.open.contains_key(&Some(*topic)));
+            by_owner.entry(owner).or_default().push(index);
+        }
+        let mut appended = Appended { extents: vec![Vec::new(); runs.len()], usage: Vec::new() };
+        for (owner, indices) in by_owner {
+            let mut segment = self.open.remove(&owner).expect("the topics were prepared");
+            shared.segments.with(segment.usage.segment, |sql| {
+                let transaction = sql.unchecked_transaction()?;
+                for index in indices {
+                    segment.introduce(sql, names, &runs[index])?;
+                    appended.extents[index] =
+                        segment.insert(sql, &runs[index], shared.tuning.extent_bytes())?;
+                }
+                let pages = sql.prepare_cached("PRAGMA page_count")?.query_row([], |row| unsigned(row, 0))?;
+                segment.usage.file_bytes = pages * schema::SEGMENT_PAGE_BYTES;
+                transaction.commit()
+            })?;
+            segment.used = Instant::now();
+            appended.usage.push(segment.usage.clone());
+            self.open.insert(owner, segment);
+        }
+        Ok(appended)
+    }
+
+    pub(super) fn close(&mut self, id: i64) {
+        self.open.retain(|_, segment| segment.usage.segment != id);
+    }
+
+    /// Frees the page caches, for an appender that is used rarely.
+    pub(super) fn release_memory(&self) {
+        for segment in self.open.values() {
+            // A failure only keeps the memory.
+            let _ = segment.file.lock().as_ref().map(|sql| sql.execute_batch("PRAGMA shrink_memory"));
+        }
+    }
+}
+
+struct OpenSegment {
+    file: Arc<SegmentFile>,
+    usage: Usage,
+    next_row: i64,
+    /// The replicas that its table `part` names.
+    parts: HashSet<i64>,
+    used: Instant,
+}
+
+impl OpenSegment {
+    fn create(shared: &Shared, id: i64) -> Result<Self, StoreError> {
+        let segments = &shared.segments;
+        let connection = schema::create_segment(&segments.paths.segment(id), id, segments.storage_id)?;
+        segments.create_journal(id)?;
+        let file = segments.file(id);
+        *file.lock() = Some(connection);
+        let usage = Usage { segment: id, ..Usage::default() };
+        Ok(Self { file, usage, next_row: 0, parts: HashSet::new(), used: Instant::now() })
+    }
+
+    /// Names a replica for the segment's views.
+    fn introduce(&mut self, sql: &Connection, names: &Connection, run: &Run<'_>) -> rusqlite::Result<()> {
+        if self.parts.insert(run.part) {
+            let topic = run.partition.topic.0;
+            let name: Option<String> = names
+                .prepare_cached("SELECT name FROM topic_name WHERE topic_id = ?1")?
+                .query_row([topic.as_bytes()], |row| row.get(0))
+                .optional()?;
+            let name = name.unwrap_or_else(|| topic.to_string());
+            sql.prepare_cached("INSERT INTO part VALUES (?, ?, ?, ?)")?.execute(params![
+                run.part,
+                topic.as_bytes(),
+                run.partition.partition,
+                name
+            ])?;
+        }
+        Ok(())
+    }
+
+    fn insert(
+        &mut self,
+        sql: &Connection,
+        run: &Run<'_>,
+        extent_bytes: u64,
+    ) -> rusqlite::Result<Vec<Extent>> {
+        let mut insert = sql.prepare_cached("INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)")?;
+        let mut extents = Vec::<Extent>::new();
+        for &Row { header, producer_ts, flags, seal, bytes, ref data } in run.rows.iter().copied() {
+            insert.execute(params![
+                self.next_row,
+                run.part,
+                integer(header.base),
+                header.count,
+                header.leader_epoch,
+                header.base_ts,
+                header.max_ts,
+                header.crc,
+                flags,
+                seal,
+                &data[..],
+            ])?;
+            let new = Extent {
+                part: run.part,
+                start: header.base,
+                end: header.end(),
+                segment: self.usage.segment,
+                first_row: self.next_row,
+                bytes,
+                min_ts: header.base_ts,
+                max_ts: header.max_ts,
+                producer_ts,
+            };
+            match extents
+                .last_mut()
+                .filter(|last| last.end == new.start && last.bytes + bytes <= extent_bytes)
+            {
+                Some(last) => extend(last, &new),
+                None => extents.push(new),
+            }
+            self.next_row += i64::from(header.count);
+            self.usage.bytes += bytes;
+        }
+        self.usage
+            .seals
+            .extend(run.rows.iter().map(|row| row.seal.unwrap_or(PLAINTEXT)).collect::<BTreeSet<_>>());
+        Ok(extents)
+    }
+}
+
+fn extend(extent: &mut Extent, next: &Extent) {
+    extent.end = next.end;
+    extent.bytes += next.bytes;
+    extent.min_ts = extent.min_ts.min(next.min_ts);
+    extent.max_ts = extent.max_ts.max(next.max_ts);
+    extent.producer_ts = extent.producer_ts.max(next.producer_ts);
+}
+
+impl Drop for OpenSegment {
+    fn drop(&mut self) {
+        // A journal that stays is removed at the next start.
+        let _ = self.file.lock().as_ref().map(schema::finish_segment);
+    }
+}

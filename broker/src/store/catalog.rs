@@ -1,0 +1,203 @@
+//! The catalog in `pubsub.sqlite`: which offsets of which replica are in which rows of which segment.
+//!
+//! A segment is registered before its file is created, and unregistered after the file is deleted. So a file that the catalog does
+//! not know is never a leftover: it shows that the catalog is an older copy.
+
+use super::numbers::{integer, unsigned};
+use super::parts::partition_at;
+use pubsub_core::ids::{Offset, TopicPartition};
+use rusqlite::{Connection, OptionalExtension, params};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// Stands for "not encrypted" in the table `segment_seal`.
+pub(super) const PLAINTEXT: i64 = 0;
+
+const COLUMNS: &str =
+    "part, end_offset, start_offset, segment, first_row, e.bytes, min_ts, max_ts, producer_ts";
+
+/// Consecutive batches of one replica in one segment. The row id of a batch is `first_row` plus its distance from `start`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Extent {
+    pub(super) part: i64,
+    pub(super) start: Offset,
+    pub(super) end: Offset,
+    pub(super) segment: i64,
+    pub(super) first_row: i64,
+    pub(super) bytes: u64,
+    /// Bounds of the brokers' timestamps.
+    pub(super) min_ts: i64,
+    pub(super) max_ts: i64,
+    /// An upper bound of the producers' timestamps.
+    pub(super) producer_ts: i64,
+}
+
+impl Extent {
+    fn read(row: &rusqlite::Row<'_>) -> rusqlite::Result<Self> {
+        Ok(Self {
+            part: row.get(0)?,
+            end: unsigned(row, 1)?,
+            start: unsigned(row, 2)?,
+            segment: row.get(3)?,
+            first_row: row.get(4)?,
+            bytes: unsigned(row, 5)?,
+            min_ts: row.get(6)?,
+            max_ts: row.get(7)?,
+            producer_ts: row.get(8)?,
+        })
+    }
+
+    pub(super) fn row_of(&self, offset: Offset) -> i64 {
+        self.first_row + integer(offset.clamp(self.start, self.end) - self.start)
+    }
+
+    /// Returns a part of the extent, whose bounds lie between batches.
+    pub(super) fn narrowed(&self, to: Range<Offset>, bytes: u64) -> Self {
+        Self { start: to.start, end: to.end, first_row: self.row_of(to.start), bytes, ..*self }
+    }
+}
+
+/// What a segment holds after an append.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) segment: i64,
+    pub(super) file_bytes: u64,
+    pub(super) bytes: u64,
+    pub(super) seals: BTreeSet<i64>,
+}
+
+/// Returns up to `limit` extents of a replica that overlap `wanted`, in the order of the log.
+pub(super) fn extents(
+    sql: &Connection,
+    part: i64,
+    wanted: Range<Offset>,
+    limit: usize,
+) -> rusqlite::Result<Vec<Extent>> {
+    let mut statement = sql.prepare_cached(&format!(
+        "SELECT {COLUMNS} FROM extent e WHERE part = ?1 AND end_offset > ?2 ORDER BY end_offset"
+    ))?;
+    let rows = statement.query_map([part, i64::try_from(wanted.start).unwrap_or(i64::MAX)], Extent::read)?;
+    rows.take(limit)
+        .take_while(|extent| extent.as_ref().map_or(true, |extent| extent.start < wanted.end))
+        .collect()
+}
+
+/// Returns the first extent of a replica that ends after `offset`.
+pub(super) fn extent_at(sql: &Connection, part: i64, offset: Offset) -> rusqlite::Result<Option<Extent>> {
+    Ok(extents(sql, part, offset..Offset::MAX, 1)?.pop())
+}
+
+/// Returns where a replica's last extent ends.
+pub(super) fn end_of(sql: &Connection, part: i64) -> rusqlite::Result<Option<Offset>> {
+    sql.prepare_cached("SELECT end_offset FROM extent WHERE part = ?1 ORDER BY end_offset DESC LIMIT 1")?
+        .query_row([part], |row| unsigned(row, 0))
+        .optional()
+}
+
+/// Returns up to `limit` extents in a segment, without those of deleted replicas, sorted by replica and offset.
+pub(super) fn extents_in(
+    sql: &Connection,
+    segment: i64,
+    limit: usize,
+) -> rusqlite::Result<Vec<(TopicPartition, Extent)>> {
+    let mut statement = sql.prepare_cached(&format!(
+        "SELECT {COLUMNS}, topic_id, no FROM extent e CROSS JOIN part p ON p.id = e.part WHERE segment = ?1
+         ORDER BY part, end_offset"
+    ))?;
+    statement
+        .query_map([segment], |row| Ok((partition_at(row, 9)?, Extent::read(row)?)))?
+        .take(limit)
+        .collect()
+}
+
+pub(super) fn insert(sql: &Connection, extent: &Extent) -> rusqlite::Result<()> {
+    sql.prepare_cached("INSERT INTO extent VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")?.execute(params![
+        extent.part,
+        integer(extent.end),
+        integer(extent.start),
+        extent.segment,
+        extent.first_row,
+        integer(extent.bytes),
+        extent.min_ts,
+        extent.max_ts,
+        extent.producer_ts,
+    ])?;
+    sql.prepare_cached("UPDATE segment SET live_bytes = live_bytes + ?2 WHERE id = ?1")?
+        .execute([extent.segment, integer(extent.bytes)])?;
+    Ok(())
+}
+
+pub(super) fn remove(sql: &Connection, extent: &Extent) -> rusqlite::Result<()> {
+    sql.prepare_cached("DELETE FROM extent WHERE part = ?1 AND end_offset = ?2")?
+        .execute([extent.part, integer(extent.end)])?;
+    sql.prepare_cached(
+        "UPDATE segment SET live_bytes = live_bytes - ?2, dead_since = coalesce(dead_since, unixepoch()) WHERE id = ?1",
+    )?
+    .execute([extent.segment, integer(extent.bytes)])?;
+    Ok(())
+}
+
+/// Returns a number that no segment has had.
+pub(super) fn register(sql: &Connection) -> rusqlite::Result<i64> {
+    sql.execute("INSERT INTO segment DEFAULT VALUES", [])?;
+    Ok(sql.last_insert_rowid())
+}
+
+/// Records an append, after its extents were inserted.
+pub(super) fn record(sql: &Connection, usage: &Usage) -> rusqlite::Result<()> {
+    sql.prepare_cached(
+        "UPDATE segment SET file_bytes = ?2, bytes = ?3,
+             dead_since = coalesce(dead_since, iif(live_bytes < ?3, unixepoch(), NULL)) WHERE id = ?1",
+    )?
+    .execute([usage.segment, integer(usage.file_bytes), integer(usage.bytes)])?;
+    for seal in &usage.seals {
+        sql.prepare_cached("INSERT OR IGNORE INTO segment_seal VALUES (?1, ?2)")?
+            .execute([usage.segment, *seal])?;
+    }
+    Ok(())
+}
+
+pub(super) fn is_used(sql: &Connection, segment: i64) -> rusqlite::Result<bool> {
+    sql.prepare_cached("SELECT EXISTS(SELECT 1 FROM extent WHERE segment = ?1)")?
+        .query_row([segment], |row| row.get(0))
+}
+
+pub(super) fn unregister(sql: &Connection, segment: i64) -> rusqlite::Result<()> {
+    sql.prepare_cached("DELETE FROM segment WHERE id = ?1")?.execute([segment])?;
+    sql.prepare_cached("DELETE FROM segment_seal WHERE segment = ?1")?.execute([segment]).map(drop)
+}
+
+/// A row of the table `segment`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    pub(super) id: i64,
+    pub(super) file_bytes: u64,
+    /// The bytes of all batches in the file.
+    pub(super) bytes: u64,
+    /// The bytes of its extents.
+    pub(super) live_bytes: u64,
+    /// For how many seconds it has held deleted batches.
+    pub(super) dead_seconds: Option<i64>,
+    /// Whether it has batches that are not encrypted with the current key.
+    pub(super) has_stale_key: bool,
+}
+
+/// Lists the segments. `key` is the id of the current storage key.
+pub(super) fn segments(sql: &Connection, key: Option<&str>) -> rusqlite::Result<Vec<Entry>> {
+    let mut statement = sql.prepare_cached(
+        "SELECT id, file_bytes, bytes, live_bytes, unixepoch() - dead_since, CASE WHEN ?1 IS NULL THEN 0 ELSE EXISTS(
+             SELECT 1 FROM segment_seal s LEFT JOIN key k USING (seal) WHERE s.segment = segment.id AND k.key_id IS NOT ?1) END
+         FROM segment",
+    )?;
+    let rows = statement.query_map([key], |row| {
+        Ok(Entry {
+            id: row.get(0)?,
+            file_bytes: unsigned(row, 1)?,
+            bytes: unsigned(row, 2)?,
+            live_bytes: unsigned(row, 3)?,
+            dead_seconds: row.get(4)?,
+            has_stale_key: row.get(5)?,
+        })
+    })?;
+    rows.collect()
+}

@@ -1,0 +1,76 @@
+//! Whose volume it is, and whether its files belong together.
+
+use super::error::{self, OpenError};
+use super::meta;
+use super::numbers::integer;
+use super::volume::Paths;
+use pubsub_core::control::Hard;
+use pubsub_core::ids::{At, BrokerId, ControllerEpoch, StorageId};
+use rusqlite::{Connection, OptionalExtension};
+use uuid::Uuid;
+
+/// Reads whose volume it is, founding a new one, and which start the records' file counted last. Both files know both: a
+/// broker that kept its promises but lost its records, or has older ones, would be counted as a replica that it is not.
+pub(super) fn identify(
+    paths: &Paths,
+    records: &Connection,
+    meta: &Connection,
+    broker_id: BrokerId,
+) -> Result<(Hard, Option<i64>), OpenError> {
+    let failed = |source| OpenError::sqlite(&paths.records, source);
+    let torn = || OpenError::Torn { meta: paths.meta.clone(), records: paths.records.clone() };
+    let stored: Option<([u8; 16], Option<i64>)> = records
+        .query_row("SELECT storage_id, boot FROM volume", [], |row| Ok((row.get(0)?, row.get(1)?)))
+        .optional()
+        .map_err(failed)?;
+    if let Some(hard) = meta::read_hard(meta, &paths.meta)? {
+        if hard.broker_id != broker_id {
+            let found = hard.broker_id;
+            return Err(OpenError::ForeignBroker { path: paths.dir.clone(), found, expected: broker_id });
+        }
+        let ours = stored.filter(|(storage_id, _)| *storage_id == hard.storage_id.0.into_bytes());
+        let (_, boot) = ours.ok_or_else(torn)?;
+        let known = meta::read_counted(meta, &paths.meta)?;
+        // The records count first, so that a start that was cut off leaves them ahead.
+        if known.is_some() && boot != known && boot != Some(integer(hard.boot + 1)) {
+            return Err(OpenError::OtherTimes { meta: paths.meta.clone(), records: paths.records.clone() });
+        }
+        return Ok((hard, boot));
+    }
+    // A start that was cut off while it founded the volume leaves an empty records file, which may be taken over.
+    let used: bool =
+        records.query_row("SELECT EXISTS(SELECT 1 FROM part)", [], |row| row.get(0)).map_err(failed)?;
+    if used {
+        return Err(torn());
+    }
+    let storage_id = StorageId(Uuid::new_v4());
+    records
+        .execute("INSERT OR REPLACE INTO volume(one, storage_id) VALUES (1, ?1)", [storage_id.0.as_bytes()])
+        .map_err(failed)?;
+    let hard = Hard {
+        cluster_id: None,
+        broker_id,
+        storage_id,
+        boot: 0,
+        epoch: ControllerEpoch(0),
+        voted_for: None,
+        accepted: None,
+        committed: At::default(),
+    };
+    Ok((hard, None))
+}
+
+/// Has the records' file count this start, synced, and returns what it counts now. On a full disk that is the start before:
+/// a broker without room must come up all the same.
+pub(super) fn count_start(
+    paths: &Paths,
+    records: &Connection,
+    boot: i64,
+    before: Option<i64>,
+) -> Result<Option<i64>, OpenError> {
+    match records.execute("UPDATE volume SET boot = ?1", [boot]) {
+        Ok(_) => Ok(Some(boot)),
+        Err(error) if error::is_full(&error) => Ok(before),
+        Err(source) => Err(OpenError::sqlite(&paths.records, source)),
+    }
+}

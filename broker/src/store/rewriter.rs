@@ -1,0 +1,105 @@
+//! The background thread that moves batches: from the head into segments, and from old segments into new ones.
+//!
+//! Every move syncs the copy, commits the catalog, and only then lets the source go. All moves run on this thread, so that only
+//! truncations and deletions can change their sources meanwhile; the commit checks for those.
+
+mod flush;
+mod holes;
+mod reclaim;
+mod replace;
+mod rewrite;
+mod state;
+
+use super::error::StoreError;
+pub(super) use replace::Replace;
+pub(super) use state::Rewriter;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+/// How often deleted batches are looked for.
+const TICK: Duration = Duration::from_secs(1);
+/// While records arrive, copying pauses for this many times the duration of each step.
+const PAUSE_FACTOR: u32 = 3;
+
+pub(super) enum Request {
+    Replace(Replace),
+    /// Finish all background work, with or without flushing the head.
+    #[cfg(test)]
+    Drain(bool, tokio::sync::oneshot::Sender<()>),
+}
+
+impl Rewriter {
+    /// Works until the store stops. The thread must be unparked when a request is sent or the head is full.
+    ///
+    /// # Errors
+    /// The first failure to write, after which the process must end.
+    pub(super) fn run(mut self, mut requests: mpsc::Receiver<Request>) -> Result<(), StoreError> {
+        let tick = self.shared.tuning.scaled(TICK);
+        let mut reclaim = reclaim::Reclaim::default();
+        let (mut flush_at, mut delete_at, mut copy_at) = (Instant::now(), Instant::now(), Instant::now());
+        while !self.turns.is_stopping.load(Ordering::Relaxed) {
+            if Instant::now() >= flush_at {
+                let is_blocked = postponed("flushing the head", self.flush())?.is_none();
+                self.turns.is_flush_blocked.store(is_blocked, Ordering::Relaxed);
+                // The head is in memory, so it must not grow for long, whatever keeps it from being flushed.
+                let head_bytes = self.turns.head_bytes.load(Ordering::Relaxed);
+                self.space.set_blocked(is_blocked && head_bytes >= 2 * self.shared.tuning.head_bytes());
+                flush_at = Instant::now() + if is_blocked { tick } else { Duration::ZERO };
+            }
+            match requests.try_recv() {
+                Ok(Request::Replace(replace)) => {
+                    let is_applied = postponed("replacing batches", self.replace(&replace))?;
+                    // The caller may have gone.
+                    let _ = replace.done.send(is_applied == Some(true));
+                    continue;
+                }
+                #[cfg(test)]
+                Ok(Request::Drain(flushes, done)) => {
+                    self.must_flush |= flushes;
+                    while self.flush()?
+                        | reclaim.delete(&mut self, Duration::ZERO)?
+                        | reclaim.copy(&mut self)?
+                    {}
+                    let _ = done.send(());
+                }
+                Err(_) => {}
+            }
+            if Instant::now() >= delete_at {
+                let has_more = postponed("deleting segments", reclaim.delete(&mut self, 5 * tick))?;
+                delete_at = Instant::now() + if has_more == Some(true) { Duration::ZERO } else { tick };
+            }
+            let began = Instant::now();
+            if began >= copy_at {
+                let batches = self.shared.counts.batches.load(Ordering::Relaxed);
+                let has_copied = postponed("rewriting a segment", reclaim.copy(&mut self))?;
+                let yields =
+                    batches != self.shared.counts.batches.load(Ordering::Relaxed) && !self.space.is_full();
+                copy_at = Instant::now()
+                    + match has_copied {
+                        Some(true) if yields => began.elapsed() * PAUSE_FACTOR,
+                        Some(true) => Duration::ZERO,
+                        Some(false) | None => tick,
+                    };
+                // Right after each other, so that the next segment is chosen without delay.
+                if has_copied == Some(true) && reclaim.is_idle() {
+                    delete_at = Instant::now();
+                }
+            }
+            std::thread::park_timeout(delete_at.min(copy_at).saturating_duration_since(Instant::now()));
+        }
+        Ok(())
+    }
+}
+
+/// Turns the errors after which work can be tried again into `None`.
+fn postponed<T>(work: &str, result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match result {
+        Err(error) if error.is_passing() || matches!(error, StoreError::Corrupt { .. }) => {
+            let source = std::error::Error::source(&error).map(ToString::to_string);
+            tracing::warn!(%error, source, "{work} was postponed");
+            Ok(None)
+        }
+        other => other.map(Some),
+    }
+}

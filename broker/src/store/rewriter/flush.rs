@@ -1,0 +1,108 @@
+//! Moving a table of the head into segments, sorted by partition. It never waits for a high watermark or a throttle, because a full
+//! head blocks all writes.
+
+use super::state::Rewriter;
+use crate::store::append::Run;
+use crate::store::catalog::{self, Extent};
+use crate::store::error::StoreError;
+use crate::store::head::HeadRow;
+use crate::store::transaction::Draft;
+use pubsub_core::ids::{TopicId, TopicPartition};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+/// A topic with this fraction of a flush gets its own segment.
+const BUSY_FRACTION: u64 = 8;
+
+impl Rewriter {
+    /// Flushes a table if one is due, and returns whether it did.
+    pub(super) fn flush(&mut self) -> Result<bool, StoreError> {
+        let Some(table) = self.freeze()? else { return Ok(false) };
+        let mut frozen: Vec<(TopicPartition, i64, Vec<Arc<HeadRow>>)> = Vec::new();
+        for (partition, log) in self.shared.logs().iter() {
+            let rows: Vec<_> =
+                log.rows.iter().take_while(|stored| stored.table() == table).cloned().collect();
+            if !rows.is_empty() {
+                frozen.push((*partition, log.part.id, rows));
+            }
+        }
+        let (mut runs, mut topics) = (Vec::new(), BTreeMap::<TopicId, u64>::new());
+        for (partition, part, rows) in &frozen {
+            *topics.entry(partition.topic).or_default() +=
+                rows.iter().map(|stored| stored.weight()).sum::<u64>();
+            runs.push(Run {
+                partition: *partition,
+                part: *part,
+                rows: rows.iter().map(|stored| &stored.row).collect(),
+            });
+        }
+        let busy_bytes = self.shared.tuning.head_bytes() / BUSY_FRACTION;
+        let bytes = topics.values().sum();
+        self.prepare(
+            true,
+            &topics.into_iter().map(|(topic, bytes)| (topic, bytes >= busy_bytes)).collect(),
+            bytes,
+        )?;
+        let appended = self.flushed.append(&self.shared, &self.sql, &runs)?;
+        self.flushed.release_memory();
+        let has_stale_key =
+            runs.iter().flat_map(|run| &run.rows).any(|row| self.shared.sealer.is_stale(row.seal));
+        self.turns.with(|committer| {
+            committer.transact(|transaction, _| {
+                for (run, extents) in runs.iter().zip(&appended.extents) {
+                    transaction.edit(run.partition, run.part, |transaction, draft| {
+                        let kept = take_flushed(draft, table, extents);
+                        draft.swap(transaction.sql, &[], &kept)?;
+                        Ok(true)
+                    })?;
+                }
+                appended.usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?;
+                Ok(transaction.head.clear_frozen(transaction.sql, has_stale_key)?)
+            })?;
+            committer.flushed = Some(Instant::now());
+            committer.after_commit()
+        })?;
+        Ok(true)
+    }
+
+    /// Returns the table to be flushed, after directing new batches to the other one.
+    fn freeze(&mut self) -> Result<Option<usize>, StoreError> {
+        let bytes_min = if self.must_flush { 1 } else { self.shared.tuning.head_bytes() };
+        if self.turns.head_bytes.load(Ordering::Relaxed) == 0 {
+            self.must_flush = false;
+            return Ok(None);
+        }
+        self.turns.with(|committer| {
+            if !committer.head.has_frozen() {
+                if committer.head.bytes[committer.head.active] < bytes_min {
+                    return Ok(None);
+                }
+                committer.transact(|transaction, _| Ok(transaction.head.freeze(transaction.sql)?))?;
+                self.must_flush = false;
+            }
+            Ok(Some(1 - committer.head.active))
+        })
+    }
+}
+
+/// Takes a table's rows out of a log's head, and returns the parts of `extents` that hold them. Since the copy was made, the rows may
+/// have been trimmed, truncated or moved, but not replaced.
+fn take_flushed(draft: &mut Draft<'_>, table: usize, extents: &[Extent]) -> Vec<Extent> {
+    let mut rows =
+        draft.rows().take_while(|stored| stored.table() == table).map(|stored| &stored.row).peekable();
+    let (mut kept, mut count) = (Vec::new(), 0);
+    for extent in extents {
+        let Some(start) = rows.peek().map(|row| row.header.base) else { break };
+        let (mut end, mut bytes) = (start, 0);
+        while let Some(row) = rows.next_if(|row| row.header.end() <= extent.end) {
+            (end, bytes, count) = (row.header.end(), bytes + row.bytes, count + 1);
+        }
+        kept.extend((start < end).then(|| extent.narrowed(start..end, bytes)));
+    }
+    assert!(rows.next().is_none(), "a frozen table gets no new rows");
+    drop(rows);
+    draft.skip_rows(count);
+    kept
+}

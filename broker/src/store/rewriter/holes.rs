@@ -1,0 +1,150 @@
+//! Returning the dead space of a migrated file before all of it is dead.
+//!
+//! SQLite cannot shrink that file, and on a nearly full volume there is no space for a copy. So its dead rows are deleted, and holes
+//! are punched where SQLite's freelist has leaf pages, whose content SQLite never reads (<https://sqlite.org/fileformat2.html>).
+
+use crate::store::catalog;
+use crate::store::error::{StoreError, io_error, is_passing};
+use crate::store::schema::MIGRATED;
+use crate::store::segment::Segments;
+use rusqlite::Connection;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+/// Bytes of rows that one transaction deletes. Its journal may be as large.
+const DELETED_BYTES_MAX: i64 = 8 << 20;
+
+/// A walk along the freelist. Freed pages are added at its front.
+#[derive(Default)]
+pub(super) struct Holes {
+    /// The trunk page to visit next; 0 between walks.
+    next: u32,
+    /// The first trunk of this walk, and that of the one before, behind which everything is punched.
+    first: u32,
+    last: u32,
+    has_walked: bool,
+    is_unsupported: bool,
+}
+
+impl Holes {
+    /// Frees some space. Returns whether there may be more; `None` if the file system cannot punch holes.
+    pub(super) fn punch_some(
+        &mut self,
+        segments: &Segments,
+        sql: &Connection,
+    ) -> Result<Option<bool>, StoreError> {
+        if self.is_unsupported {
+            return Ok(None);
+        }
+        // Rows are deleted only between walks, so that the list does not change during one.
+        if self.next == 0 && self.has_walked {
+            let extents = catalog::extents_in(sql, MIGRATED, usize::MAX)?;
+            let live: Vec<_> =
+                extents.iter().map(|(_, extent)| (extent.first_row, extent.row_of(extent.end))).collect();
+            match segments
+                .with(MIGRATED, |file| delete_dead(file, &live, || segments.create_journal(MIGRATED)))
+            {
+                Ok(false) => return Ok(Some(false)),
+                Ok(true) => {}
+                Err(error) if error.sqlite_error_code() == Some(rusqlite::ErrorCode::DatabaseCorrupt) => {
+                    return Ok(self.give_up(&error));
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        // Closing any descriptor of a file drops this process's locks on it, so SQLite must hold none meanwhile.
+        let path = segments.paths.segment(MIGRATED);
+        let punch = |_: &Connection| {
+            Ok(File::options().read(true).write(true).open(path).and_then(|file| self.walk(&file)))
+        };
+        match segments.with(MIGRATED, punch)? {
+            Ok(()) => Ok(Some(true)),
+            Err(error) if is_passing(&io_error(&error)) => Err(io_error(&error).into()),
+            Err(error) => Ok(self.give_up(&error)),
+        }
+    }
+
+    fn give_up(&mut self, error: &dyn std::error::Error) -> Option<bool> {
+        tracing::warn!(
+            %error,
+            "the records file of the previous release cannot shrink: its space is returned once the volume has space for a \
+             copy of its records"
+        );
+        self.is_unsupported = true;
+        None
+    }
+
+    /// Punches the leaves of the next trunk.
+    fn walk(&mut self, file: &File) -> io::Result<()> {
+        let number = |bytes: &[u8]| u32::from_be_bytes(bytes[..4].try_into().expect("four bytes"));
+        let mut header = [0; 100];
+        file.read_exact_at(&mut header, 0)?;
+        let (page_bytes, pages) =
+            (usize::from(u16::from_be_bytes([header[16], header[17]])), number(&header[28..]));
+        if self.next == 0 {
+            (self.last, self.first, self.has_walked) = (self.first, number(&header[32..]), true);
+            self.next = self.first;
+        }
+        if self.next == 0 {
+            return Ok(());
+        }
+        let position = |page: u32| u64::from(page - 1) * page_bytes as u64;
+        let mut trunk = vec![0; page_bytes.max(8)];
+        file.read_exact_at(&mut trunk, position(self.next))?;
+        let count = number(&trunk[4..]) as usize;
+        let mut leaves: Vec<u32> = trunk[8..].chunks_exact(4).take(count).map(number).collect();
+        if leaves.len() < count || leaves.iter().any(|page| !(2..=pages).contains(page)) {
+            return Err(io::Error::other("its freelist is corrupt"));
+        }
+        leaves.sort_unstable();
+        for run in leaves.chunk_by(|page, next| page + 1 == *next) {
+            punch(file, position(run[0]), (run.len() * page_bytes) as u64)?;
+        }
+        self.next = if self.next == self.last { 0 } else { number(&trunk) };
+        Ok(())
+    }
+}
+
+/// Deletes some rows outside the sorted ranges of ids. Returns whether there were any.
+fn delete_dead(
+    file: &Connection,
+    live: &[(i64, i64)],
+    create_journal: impl Fn() -> rusqlite::Result<()>,
+) -> rusqlite::Result<bool> {
+    let transaction = file.unchecked_transaction()?;
+    let (starts, ends) = (live.iter().map(|range| range.0), live.iter().map(|range| range.1));
+    let (mut bytes, mut has_journal) = (0, false);
+    for (low, high) in [0].into_iter().chain(ends).zip(starts.chain([i64::MAX])) {
+        let mut statement =
+            file.prepare_cached("SELECT id, length(data) FROM batch WHERE id >= ?1 AND id < ?2 ORDER BY id")?;
+        let (mut rows, mut end) = (statement.query([low, high])?, low);
+        while bytes < DELETED_BYTES_MAX
+            && let Some(row) = rows.next()?
+        {
+            (end, bytes) = (row.get::<_, i64>(0)? + 1, bytes + row.get::<_, i64>(1)?.max(1));
+        }
+        drop(rows);
+        if end > low {
+            if !std::mem::replace(&mut has_journal, true) {
+                create_journal()?;
+            }
+            file.prepare_cached("DELETE FROM batch WHERE id >= ?1 AND id < ?2")?.execute([low, end])?;
+        }
+        if bytes >= DELETED_BYTES_MAX {
+            break;
+        }
+    }
+    transaction.commit().map(|()| bytes > 0)
+}
+
+#[cfg(target_os = "linux")]
+fn punch(file: &File, position: u64, bytes: u64) -> io::Result<()> {
+    use rustix::fs::{FallocateFlags, fallocate};
+    Ok(fallocate(file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, position, bytes)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn punch(_: &File, _: u64, _: u64) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}

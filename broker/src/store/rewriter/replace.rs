@@ -1,0 +1,115 @@
+//! Replacing single batches, for compaction and repair.
+
+use super::rewrite::Rewrite;
+use super::state::Rewriter;
+use crate::store::catalog;
+use crate::store::compaction::{self, Clean};
+use crate::store::error::StoreError;
+use crate::store::head::detached;
+use crate::store::row::{Changes, Header, Row, changed};
+use crate::store::segment::Columns;
+use crate::store::transaction::{Draft, Transaction};
+use pubsub_core::ids::{Offset, TopicPartition};
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Changes to one log, all or none of which are applied.
+pub(in crate::store) struct Replace {
+    pub(in crate::store) partition: TopicPartition,
+    /// A gap cannot be truncated in the middle, so a restart must know that all of it is committed.
+    pub(in crate::store) high_watermark: Offset,
+    pub(in crate::store) changes: Vec<(Header, Option<Row>)>,
+    pub(in crate::store) clean: Option<Clean>,
+    pub(in crate::store) done: oneshot::Sender<bool>,
+}
+
+impl Rewriter {
+    /// Applies the changes, unless one of the old batches is gone or different. Returns whether it did.
+    pub(super) fn replace(&mut self, replace: &Replace) -> Result<bool, StoreError> {
+        let partition = replace.partition;
+        let found = self.shared.logs().get(&partition).map(|log| (log.part.id, log.head_start()));
+        let Some((part, head_start)) = found else { return Ok(false) };
+        let (moved, in_head) =
+            replace.changes.split_at(replace.changes.partition_point(|(old, _)| old.base < head_start));
+        let Some(rewrite) = self.plan(Rewrite::new(partition, part), moved)? else { return Ok(false) };
+        let mut rewrites = [rewrite];
+        let usage = self.write(&mut rewrites)?;
+        self.turns.transact(|transaction| {
+            let is_applied = transaction.edit(partition, part, |transaction, draft| {
+                if !can_replace_in_head(transaction, draft, in_head)
+                    || !rewrites[0].install(transaction.sql, draft)?
+                {
+                    return Ok(false);
+                }
+                replace_in_head(transaction, draft, in_head)?;
+                if let Some(clean) = &replace.clean {
+                    compaction::save(transaction.sql, part, clean)?;
+                }
+                draft.part.high_watermark = draft.part.high_watermark.max(replace.high_watermark);
+                Ok(true)
+            })?;
+            usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?;
+            Ok(is_applied)
+        })
+    }
+
+    /// Fills a rewrite of the range from the first change to the last; `None` if the log has other batches there.
+    fn plan(&self, mut rewrite: Rewrite, changes: &Changes) -> Result<Option<Rewrite>, StoreError> {
+        let (Some((first, _)), Some((last, _))) = (changes.first(), changes.last()) else {
+            return Ok(Some(rewrite));
+        };
+        let (segments, partition, range) = (&self.shared.segments, rewrite.partition, first.base..last.end());
+        rewrite.old = catalog::extents(&self.sql, rewrite.part, range.clone(), usize::MAX)?;
+        // A batch that needs repair may be unreadable.
+        let keeps_some = changes.windows(2).any(|pair| pair[0].0.end() != pair[1].0.base);
+        let (columns, mut rows) = (if keeps_some { Columns::All } else { Columns::Header }, Vec::new());
+        for extent in &rewrite.old {
+            segments.walk(partition, extent, (range.clone(), columns), |row| {
+                rows.push(row);
+                true
+            })?;
+        }
+        let Some(rows) = changed(rows, changes, |row| row.header, |_, new| new.cloned()) else {
+            return Ok(None);
+        };
+        rewrite.rows = rows;
+        let ends = [(rewrite.old.first(), range.start, 0), (rewrite.old.last(), range.end, 1)];
+        for (extent, at, side) in ends {
+            if let Some(extent) = extent.filter(|extent| extent.start < at && at < extent.end) {
+                let Some(halves) = segments.split(partition, extent, at)? else { return Ok(None) };
+                rewrite.new.push(halves[side]);
+            }
+        }
+        Ok(Some(rewrite))
+    }
+}
+
+fn can_replace_in_head(transaction: &Transaction<'_>, draft: &Draft<'_>, changes: &Changes) -> bool {
+    // New rows go into the active table, and must not come before rows of a frozen one.
+    changes.is_empty()
+        || (!transaction.head.has_frozen()
+            && changed(draft.rows(), changes, |stored| stored.row.header, |_, _| None).is_some())
+}
+
+fn replace_in_head(
+    transaction: &mut Transaction<'_>,
+    draft: &mut Draft<'_>,
+    changes: &Changes,
+) -> rusqlite::Result<()> {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let mut replaced = Vec::new();
+    let rows = changed(
+        draft.take_rows(),
+        changes,
+        |stored| stored.row.header,
+        |old, new| {
+            replaced.push(old);
+            // The replica was saved, so its producers no longer depend on these rows.
+            new.map(|row| Arc::new(transaction.head.admit(detached(row), Box::default())))
+        },
+    );
+    draft.added = rows.expect("the changes were checked");
+    replaced.iter().try_for_each(|stored| transaction.delete_row(stored))
+}

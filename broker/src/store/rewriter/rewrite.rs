@@ -1,0 +1,86 @@
+//! The one way in which batches in segments change: a range of a log is written again, and its extents are swapped.
+
+use super::state::Rewriter;
+use crate::store::append::Run;
+use crate::store::catalog::{self, Extent, Usage};
+use crate::store::error::StoreError;
+use crate::store::parts::Log;
+use crate::store::row::Row;
+use crate::store::transaction::Draft;
+use pubsub_core::ids::{TopicId, TopicPartition};
+use rusqlite::Connection;
+use std::collections::BTreeMap;
+
+pub(super) struct Rewrite {
+    pub(super) partition: TopicPartition,
+    pub(super) part: i64,
+    /// Consecutive extents that go.
+    pub(super) old: Vec<Extent>,
+    /// What takes their place: the parts of them that stay where they are, and after [`Rewriter::write`] the copies.
+    pub(super) new: Vec<Extent>,
+    /// The batches to be written.
+    pub(super) rows: Vec<Row>,
+}
+
+impl Rewrite {
+    pub(super) fn new(partition: TopicPartition, part: i64) -> Self {
+        Self { partition, part, old: Vec::new(), new: Vec::new(), rows: Vec::new() }
+    }
+
+    /// Swaps the extents, unless a truncation has changed the old ones. Segment numbers and row ids are never reused, so equal
+    /// extents hold equal batches.
+    pub(super) fn install(&self, sql: &Connection, draft: &mut Draft<'_>) -> Result<bool, StoreError> {
+        if let (Some(first), Some(last)) = (self.old.first(), self.old.last())
+            && catalog::extents(sql, self.part, first.start..last.end, self.old.len())? != self.old
+        {
+            return Ok(false);
+        }
+        draft.swap(sql, &self.old, &self.new)?;
+        Ok(true)
+    }
+}
+
+impl Rewriter {
+    /// Writes and syncs the batches of some rewrites. Returns what the catalog must record, whether or not they are installed.
+    pub(super) fn write(&mut self, rewrites: &mut [Rewrite]) -> Result<Vec<Usage>, StoreError> {
+        let mut topics = BTreeMap::new();
+        for rewrite in rewrites.iter().filter(|rewrite| !rewrite.rows.is_empty()) {
+            topics.entry(rewrite.partition.topic).or_insert_with(|| self.is_large(rewrite.partition.topic));
+        }
+        self.prepare(
+            false,
+            &topics,
+            rewrites.iter().flat_map(|rewrite| &rewrite.rows).map(|row| row.bytes).sum(),
+        )?;
+        let runs = rewrites.iter().map(|rewrite| Run {
+            partition: rewrite.partition,
+            part: rewrite.part,
+            rows: rewrite.rows.iter().collect(),
+        });
+        let appended = self.rewritten.append(&self.shared, &self.sql, &runs.collect::<Vec<_>>())?;
+        self.rewritten.release_memory();
+        for (rewrite, extents) in rewrites.iter_mut().zip(appended.extents) {
+            rewrite.new.extend(extents);
+        }
+        Ok(appended.usage)
+    }
+
+    /// Writes and installs rewrites that do not depend on each other.
+    pub(super) fn apply(&mut self, mut rewrites: Vec<Rewrite>) -> Result<(), StoreError> {
+        let usage = self.write(&mut rewrites)?;
+        self.turns.transact(|transaction| {
+            for rewrite in &rewrites {
+                transaction
+                    .edit(rewrite.partition, rewrite.part, |this, draft| rewrite.install(this.sql, draft))?;
+            }
+            Ok(usage.iter().try_for_each(|usage| catalog::record(transaction.sql, usage))?)
+        })
+    }
+
+    /// Returns whether a topic has enough bytes here for segments of its own.
+    fn is_large(&self, topic: TopicId) -> bool {
+        let all = TopicPartition { topic, partition: 0 }..=TopicPartition { topic, partition: u32::MAX };
+        self.shared.logs().range(all).map(|(_, log)| Log::bytes(log)).sum::<u64>()
+            >= self.shared.tuning.segment_bytes / 4
+    }
+}

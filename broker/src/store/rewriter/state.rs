@@ -1,0 +1,54 @@
+//! What the rewriter owns.
+
+use crate::store::append::Appender;
+use crate::store::catalog;
+use crate::store::committer::Turns;
+use crate::store::error::StoreError;
+use crate::store::shared::Shared;
+use crate::store::volume::Space;
+use pubsub_core::ids::{Offset, TopicId, TopicPartition};
+use rusqlite::Connection;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+
+pub(in crate::store) struct Rewriter {
+    pub(in crate::store) shared: Arc<Shared>,
+    pub(in crate::store) turns: Arc<Turns>,
+    pub(in crate::store) space: Arc<Space>,
+    /// Reads the catalog.
+    pub(in crate::store) sql: Connection,
+    /// Where corrupt batches are reported.
+    pub(in crate::store) damaged: mpsc::Sender<(TopicPartition, Offset)>,
+    /// Segments for the head's batches.
+    pub(in crate::store) flushed: Appender,
+    /// Segments for batches that outlived their neighbors, and will probably outlive new ones too.
+    pub(in crate::store) rewritten: Appender,
+    /// Whether the head is to be flushed although it is not full.
+    pub(in crate::store) must_flush: bool,
+    /// Whether segments are rewritten for any space that can be gained, until there is none.
+    pub(in crate::store) vacuums: bool,
+}
+
+impl Rewriter {
+    /// Returns whether so many bytes can be copied without taking the space that commits need.
+    pub(super) fn has_space(&self, bytes: u64) -> bool {
+        self.space.free_bytes() >= bytes.saturating_add(self.shared.tuning.spare_bytes())
+    }
+
+    /// Opens the segments for an append of `bytes`, to the flushed or the rewritten batches.
+    pub(super) fn prepare(
+        &mut self,
+        is_flush: bool,
+        topics: &BTreeMap<TopicId, bool>,
+        bytes: u64,
+    ) -> Result<(), StoreError> {
+        if bytes > 0 && !self.has_space(bytes) {
+            return Err(StoreError::DiskFull);
+        }
+        let appender = if is_flush { &mut self.flushed } else { &mut self.rewritten };
+        appender.prepare(&self.shared, topics, || {
+            self.turns.transact(|transaction| Ok(catalog::register(transaction.sql)?))
+        })
+    }
+}

@@ -1,0 +1,215 @@
+//! Segment files, and the connections to them.
+//!
+//! A segment has a rollback journal, which does not copy appended pages, and under which readers and the writer exclude each other.
+//! Within this process they therefore share one connection per segment, and hold it only to copy rows.
+
+use super::catalog::Extent;
+use super::error::{StoreError, io_error, is_passing};
+use super::numbers::integer;
+use super::row::{HEADER_COLUMNS, Row};
+use super::schema;
+use super::volume::{Paths, sync_directory};
+use pubsub_core::ids::{Offset, StorageId, TopicPartition};
+use rusqlite::Connection;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+/// Segments that stay open although nobody uses them.
+const IDLE_MAX: usize = 64;
+/// Bytes of batches whose sizes are read to split an extent.
+const MEASURED_BYTES_MAX: u64 = 32 << 20;
+
+/// One segment, which is opened at its first use.
+#[derive(Debug, Default)]
+pub(super) struct SegmentFile(Mutex<Option<Connection>>);
+
+impl SegmentFile {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Option<Connection>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What is read of each batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Columns {
+    Header,
+    All,
+}
+
+/// The segments of a volume.
+#[derive(Debug)]
+pub(super) struct Segments {
+    pub(super) paths: Paths,
+    pub(super) storage_id: StorageId,
+    open: Mutex<HashMap<i64, (Arc<SegmentFile>, Instant)>>,
+}
+
+impl Segments {
+    pub(super) fn new(paths: Paths, storage_id: StorageId) -> Self {
+        Self { paths, storage_id, open: Mutex::default() }
+    }
+
+    pub(super) fn file(&self, id: i64) -> Arc<SegmentFile> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let (file, used) = open.entry(id).or_insert_with(|| (Arc::default(), Instant::now()));
+        *used = Instant::now();
+        let file = Arc::clone(file);
+        if open.len() > IDLE_MAX {
+            let idle = open.iter().filter(|(_, (file, _))| Arc::strong_count(file) == 1);
+            if let Some((&oldest, _)) = idle.min_by_key(|(_, (_, used))| *used) {
+                open.remove(&oldest);
+            }
+        }
+        file
+    }
+
+    /// Runs `work` with the segment's connection. Opening it rolls an interrupted append back.
+    pub(super) fn with<T>(
+        &self,
+        id: i64,
+        work: impl FnOnce(&Connection) -> rusqlite::Result<T>,
+    ) -> rusqlite::Result<T> {
+        let file = self.file(id);
+        let mut slot = file.lock();
+        let connection = match &mut *slot {
+            Some(connection) => connection,
+            None => slot.insert(schema::open_segment(&self.paths.segment(id), id, self.storage_id)?),
+        };
+        work(connection)
+    }
+
+    /// Creates a segment's empty journal, and syncs the directory. SQLite would do both, but it ignores a failure of that sync.
+    pub(super) fn create_journal(&self, id: i64) -> rusqlite::Result<()> {
+        let created = std::fs::File::options().create(true).append(true).open(self.paths.segment_journal(id));
+        created.and_then(|_| sync_directory(&self.paths.segments)).map_err(|error| io_error(&error))
+    }
+
+    /// Deletes a segment that has no extents. Its space is free once the readers that have it open are done.
+    pub(super) fn delete(&self, id: i64) -> std::io::Result<()> {
+        // The file first: without its journal it could be torn.
+        for path in [self.paths.segment(id), self.paths.segment_journal(id)] {
+            match std::fs::remove_file(path) {
+                Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        let closed = self.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+        drop(closed);
+        Ok(())
+    }
+
+    /// Returns the batches of an extent that overlap `wanted`, up to the one that reaches `bytes_max`, or up to an unreadable one.
+    ///
+    /// # Errors
+    /// [`StoreError::Corrupt`] if the first one is missing or unreadable.
+    pub(super) fn rows(
+        &self,
+        partition: TopicPartition,
+        extent: &Extent,
+        wanted: Range<Offset>,
+        (columns, bytes_max): (Columns, u64),
+    ) -> Result<Vec<Row>, StoreError> {
+        let (wanted, mut rows) = (wanted.start.max(extent.start)..wanted.end.min(extent.end), Vec::new());
+        let read =
+            self.with(extent.segment, |sql| select(sql, extent, &wanted, (columns, bytes_max), &mut rows));
+        if !rows.is_empty() || wanted.is_empty() {
+            return Ok(rows);
+        }
+        let path = self.paths.segment(extent.segment);
+        let detail = match read {
+            Ok(()) => format!("it is missing from {}", path.display()),
+            Err(error) if is_passing(&error) && path.exists() => return Err(error.into()),
+            Err(error) => format!("it can't be read from {}: {error}", path.display()),
+        };
+        // SQLite does not say which row it could not read.
+        let holder = || self.rows(partition, extent, wanted.clone(), (Columns::Header, 1)).ok()?.pop();
+        let holder = (columns == Columns::All).then(holder).flatten();
+        Err(StoreError::Corrupt {
+            partition,
+            base_offset: holder.map_or(wanted.start, |row| row.header.base),
+            detail,
+        })
+    }
+
+    /// Calls `visit` with each batch of an extent that overlaps `wanted`, until it returns false.
+    pub(super) fn walk(
+        &self,
+        partition: TopicPartition,
+        extent: &Extent,
+        (wanted, columns): (Range<Offset>, Columns),
+        mut visit: impl FnMut(Row) -> bool,
+    ) -> Result<(), StoreError> {
+        let (mut at, end) = (wanted.start.max(extent.start), wanted.end.min(extent.end));
+        while at < end {
+            for row in self.rows(partition, extent, at..end, (columns, 1 << 20))? {
+                at = row.header.end();
+                if !visit(row) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Splits an extent; `None` if `at` lies inside a batch.
+    pub(super) fn split(
+        &self,
+        partition: TopicPartition,
+        extent: &Extent,
+        at: Offset,
+    ) -> Result<Option<[Extent; 2]>, StoreError> {
+        let holder = self.rows(partition, extent, at..extent.end, (Columns::Header, 1))?;
+        if holder.first().is_none_or(|row| row.header.base != at) {
+            return Ok(None);
+        }
+        // An extent of a migrated file may have gigabytes, so only the shorter side is read, and a long one is estimated.
+        let reads_left = at - extent.start <= extent.end - at;
+        let side = if reads_left { extent.start..at } else { at..extent.end };
+        let (mut bytes, mut end) = (0, side.start);
+        self.walk(partition, extent, (side.clone(), Columns::Header), |row| {
+            (bytes, end) = (bytes + row.bytes, row.header.end());
+            bytes < MEASURED_BYTES_MAX
+        })?;
+        if end < side.end {
+            let share = u128::from(extent.bytes) * u128::from(side.end - side.start)
+                / u128::from(extent.end - extent.start);
+            bytes = bytes.max(u64::try_from(share).unwrap_or(0));
+        }
+        // An extent without bytes would let its segment pass for empty.
+        let rest = extent.bytes.saturating_sub(bytes).max(1);
+        let (left, right) = if reads_left { (bytes, rest) } else { (rest, bytes) };
+        Ok(Some([extent.narrowed(extent.start..at, left), extent.narrowed(at..extent.end, right)]))
+    }
+}
+
+fn select(
+    sql: &Connection,
+    extent: &Extent,
+    wanted: &Range<Offset>,
+    (columns, bytes_max): (Columns, u64),
+    rows: &mut Vec<Row>,
+) -> rusqlite::Result<()> {
+    let data = if columns == Columns::All { "data" } else { "NULL" };
+    let mut statement = sql.prepare_cached(&format!(
+        "SELECT id, {HEADER_COLUMNS}, {data} FROM batch
+         WHERE id >= (SELECT max(id) FROM batch WHERE id >= ?1 AND id <= ?2) AND id < ?3 ORDER BY id"
+    ))?;
+    let mut found =
+        statement.query([extent.first_row, extent.row_of(wanted.start), extent.row_of(wanted.end)])?;
+    let (mut at, mut bytes) = (wanted.start, 0);
+    while let Some(stored) = found.next()? {
+        let base = (stored.get::<_, i64>(0)? - extent.first_row + integer(extent.start)).unsigned_abs();
+        let row = Row::read(base, extent.producer_ts, stored)?;
+        if base > at || row.header.end() <= at || (base < at && !rows.is_empty()) {
+            break;
+        }
+        (at, bytes) = (row.header.end(), bytes + row.bytes);
+        rows.push(row);
+        if bytes >= bytes_max {
+            break;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,50 @@
+//! What the writer, the rewriter and the readers share.
+
+use super::parts::{Logs, Part};
+use super::seal::Sealer;
+use super::segment::Segments;
+use super::tuning::Tuning;
+use pubsub_core::ids::TopicPartition;
+use std::sync::atomic::AtomicU64;
+use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+pub(super) struct Shared {
+    pub(super) sealer: Sealer,
+    pub(super) segments: Segments,
+    pub(super) tuning: Tuning,
+    /// Changed after each commit, so the catalog may be newer than this, but never older.
+    logs: RwLock<Logs>,
+    /// Raised before a truncation is committed, and again once `logs` shows it. Offsets are reused after one, so a reader must not
+    /// join what it read before to what it reads after.
+    pub(super) truncations: AtomicU64,
+    pub(super) counts: Counts,
+}
+
+/// Figures for [`super::StoreStats`].
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    pub(super) commits: AtomicU64,
+    pub(super) batches: AtomicU64,
+    pub(super) records: AtomicU64,
+    pub(super) last_commit_us: AtomicU64,
+    pub(super) segment_bytes: AtomicU64,
+}
+
+impl Shared {
+    pub(super) fn new(sealer: Sealer, segments: Segments, tuning: Tuning, logs: Logs) -> Self {
+        let (truncations, counts) = Default::default();
+        Self { sealer, segments, tuning, logs: RwLock::new(logs), truncations, counts }
+    }
+
+    pub(super) fn logs(&self) -> RwLockReadGuard<'_, Logs> {
+        self.logs.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn logs_mut(&self) -> RwLockWriteGuard<'_, Logs> {
+        self.logs.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn part(&self, partition: TopicPartition) -> Option<Part> {
+        self.logs().get(&partition).map(|log| log.part)
+    }
+}

@@ -1,0 +1,178 @@
+//! Opening a volume's records: checking them, and starting the two threads that write them.
+
+use super::append::Appender;
+use super::committer::{Committer, Turns};
+use super::error::{OpenError, StoreError, is_passing};
+use super::key_id::KeyIds;
+use super::recover::{self, Found};
+use super::rewriter::{Request, Rewriter};
+use super::seal::{Sealer, StorageKey};
+use super::segment::Segments;
+use super::shared::Shared;
+use super::tuning::Tuning;
+use super::volume::{Space, VolumeLock, io};
+use super::writer::{Job, Writer};
+use super::{checkpoint, keys, schema};
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::limits::STORE_QUEUE_MAX;
+use rusqlite::Connection;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::{Builder, JoinHandle, Thread};
+use tokio::sync::{mpsc, watch};
+
+/// Requests that wait for the rewriter. Compaction and repair send one at a time.
+const REQUESTS_MAX: usize = 4;
+
+/// Reads the logs, and checks that the keys open them.
+///
+/// # Errors
+/// [`OpenError::KeyUnknown`] when batches need a key that is not given, and see [`recover::check_segments`].
+pub(super) fn load(
+    records: &Connection,
+    segments: Segments,
+    (key, keys_old): (Option<&StorageKey>, &[StorageKey]),
+    tuning: Tuning,
+    vacuum: bool,
+) -> Result<(Shared, Found), OpenError> {
+    let path = segments.paths.records.clone();
+    let failed = |source| OpenError::sqlite(&path, source);
+    recover::check_segments(&segments, records)?;
+    let (logs, mut found) = recover::load(records).map_err(failed)?;
+    let given = || key.into_iter().chain(keys_old);
+    let (sealer, unknown) = Sealer::load(records, given()).map_err(failed)?;
+    let mut shared = Shared::new(sealer, segments, tuning, logs);
+    for (seal, found) in unknown {
+        if keys::count_batches(&shared, records, Some(seal), 1)
+            .map_err(|error| OpenError::of_store(&path, error))?
+            > 0
+        {
+            return Err(OpenError::KeyUnknown {
+                path,
+                found,
+                given: KeyIds(given().map(StorageKey::id).collect()),
+            });
+        }
+    }
+    let last_key = "SELECT (SELECT key_id FROM key ORDER BY seal DESC LIMIT 1)";
+    let last_key: Option<String> = records.query_row(last_key, [], |row| row.get(0)).map_err(failed)?;
+    if vacuum || key.is_some_and(|key| Some(key.id().to_string()) != last_key) {
+        match remove_free_pages(records, &mut found) {
+            Err(error) if is_passing(&error) => {
+                tracing::warn!(%error, "the free pages of pubsub.sqlite were not removed")
+            }
+            other => other.map_err(failed)?,
+        }
+    }
+    if let Some(key) = key {
+        shared.sealer.start(records, key).map_err(failed)?;
+    }
+    Ok((shared, found))
+}
+
+/// Shrinks `pubsub.sqlite`. Its free pages and dead rows still hold records, unencrypted or under an earlier key.
+fn remove_free_pages(records: &Connection, found: &mut Found) -> rusqlite::Result<()> {
+    let (transaction, mut head) = (records.unchecked_transaction()?, found.head);
+    found.dead.iter().try_for_each(|(id, weight)| head.delete(&transaction, *id, *weight))?;
+    transaction.commit()?;
+    (found.head, found.dead) = (head, Vec::new());
+    records.execute_batch("VACUUM")?;
+    checkpoint::finish(records)?;
+    checkpoint::keep_log_on_close(records, true)
+}
+
+/// The ways to the two threads.
+#[derive(Clone)]
+pub(super) struct Threads {
+    pub(super) jobs: mpsc::Sender<Job>,
+    pub(super) requests: mpsc::Sender<Request>,
+    pub(super) rewriter: Thread,
+    /// Why they ended.
+    pub(super) ended: watch::Receiver<Option<Arc<StoreError>>>,
+}
+
+/// What the threads need.
+pub(super) struct Launch {
+    pub(super) committer: Committer,
+    pub(super) shared: Arc<Shared>,
+    pub(super) space: Arc<Space>,
+    pub(super) damaged: mpsc::Sender<(TopicPartition, Offset)>,
+    pub(super) vacuum: bool,
+    pub(super) lock: Arc<VolumeLock>,
+}
+
+impl Launch {
+    pub(super) fn start(self) -> Result<Threads, OpenError> {
+        let Self { committer, shared, space, damaged, vacuum, lock } = self;
+        let path = shared.segments.paths.records.clone();
+        let turns = Arc::new(Turns::new(committer));
+        let (jobs, queue) = mpsc::channel(STORE_QUEUE_MAX);
+        let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
+        let (end, ended) = watch::channel(None);
+        // Only segments are re-encrypted.
+        let must_flush = shared
+            .logs()
+            .values()
+            .flat_map(|log| &log.rows)
+            .any(|stored| shared.sealer.is_stale(stored.row.seal));
+        let rewriter = Rewriter {
+            shared: Arc::clone(&shared),
+            turns: Arc::clone(&turns),
+            space,
+            sql: schema::open_reader(&path)?,
+            damaged,
+            flushed: Appender::default(),
+            rewritten: Appender::default(),
+            must_flush,
+            vacuums: vacuum,
+        };
+        let (stopper, to_writer) = (Arc::clone(&turns), jobs.downgrade());
+        let rewriting = Builder::new().name("store-rewriter".to_owned()).spawn(move || {
+            let result = caught(|| rewriter.run(inbox));
+            if result.is_err() {
+                drop(stopper.stop());
+                // If the queue is full, the writer is awake.
+                let _ = to_writer.upgrade().map(|jobs| jobs.try_send(Job::Close));
+            }
+            result
+        });
+        let rewriting = rewriting.map_err(io("start the rewriter of", &path))?;
+        let rewriter = rewriting.thread().clone();
+        let writer = Writer { turns, shared, rewriter: rewriter.clone() };
+        let writing = Builder::new().name("store-writer".to_owned()).spawn(move || {
+            let error = supervise(writer, queue, rewriting).err().unwrap_or(StoreError::Closed);
+            drop(lock);
+            if !matches!(error, StoreError::Closed) {
+                let source = std::error::Error::source(&error).map(ToString::to_string);
+                tracing::error!(%error, source, "the store's writer ended");
+            }
+            end.send_replace(Some(Arc::new(error)));
+        });
+        writing.map_err(io("start the writer of", &path))?;
+        Ok(Threads { jobs, requests, rewriter, ended })
+    }
+}
+
+/// Runs the writer, then stops the rewriter and closes the files. Returns the failure of whichever failed first.
+fn supervise(
+    writer: Writer,
+    queue: mpsc::Receiver<Job>,
+    rewriting: JoinHandle<Result<(), StoreError>>,
+) -> Result<(), StoreError> {
+    let written = caught(|| writer.run(queue));
+    if written.is_err() {
+        drop(writer.turns.stop());
+    }
+    writer.turns.is_stopping.store(true, Ordering::Relaxed);
+    writer.rewriter.unpark();
+    let rewritten = rewriting.join().unwrap_or(Err(StoreError::Panicked));
+    match (written, rewritten) {
+        (Ok(()) | Err(StoreError::Closed), Err(error)) | (Err(error), _) => Err(error),
+        (Ok(()), Ok(())) => writer.turns.stop().map_or(Ok(()), Committer::finish),
+    }
+}
+
+fn caught(work: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(StoreError::Panicked))
+}

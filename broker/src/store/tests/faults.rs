@@ -1,0 +1,358 @@
+//! A power failure, a full disk or a failed sync at any step of a commit, a rewrite or a migration loses nothing acknowledged.
+//!
+//! A child process runs a workload under `faults/trace.c`, which records its file operations and injects the errors. The trace
+//! yields images of the disk at any moment, with or without the unsynced changes, and the store must recover from each.
+//!
+//! By default the tests take a fixed stride through the cases. With `PUBSUB_TEST_EVERY_FAULT=1` they run all, which takes minutes.
+#![cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
+
+mod disk;
+mod workload;
+
+use super::*;
+use anyhow::{Context, ensure};
+use disk::{Event, Image, Node, Survivors, Trace, read_image, write_image};
+use std::io::Write;
+use std::process::Command;
+use workload::{Plan, State, Step, Workload};
+
+/// Only ends a test that hangs.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+fn is_exhaustive() -> bool {
+    std::env::var_os("PUBSUB_TEST_EVERY_FAULT").is_some()
+}
+
+fn stride(default: usize) -> usize {
+    if is_exhaustive() { 1 } else { default }
+}
+
+/// Returns a directory in memory if there is space, because syncs would take most of the time.
+fn scratch() -> TempDir {
+    let has_space =
+        rustix::fs::statvfs("/dev/shm").is_ok_and(|stat| stat.f_bavail * stat.f_frsize >= 256 << 20);
+    has_space.then(|| TempDir::new_in("/dev/shm").ok()).flatten().unwrap_or_else(|| TempDir::new().unwrap())
+}
+
+/// A workload that is ready to be run.
+struct Rig {
+    workload: Workload,
+    plan: Plan,
+    before: Image,
+    /// Not in `/dev/shm`, which may forbid execution.
+    library: TempDir,
+}
+
+impl Rig {
+    async fn new(workload: Workload) -> Self {
+        let (volume, library) = (scratch(), TempDir::new().unwrap());
+        workload.prepare(volume.path()).await;
+        std::fs::write(library.path().join("trace.c"), include_str!("faults/trace.c")).unwrap();
+        let mut cc = Command::new("cc");
+        cc.args(["-shared", "-fPIC", "-pthread", "-o", "trace.so", "trace.c"]).current_dir(library.path());
+        assert!(cc.status().unwrap().success());
+        Self { workload, plan: workload.plan(), before: read_image(volume.path()), library }
+    }
+
+    /// Runs the workload in a child process, with some of the variables of `trace.c`.
+    fn run(&self, faults: &[(&str, usize)]) -> Trace {
+        let scratch = scratch();
+        let base = scratch.path().canonicalize().unwrap();
+        let (dir, file) = (base.join("data"), base.join("trace"));
+        std::fs::create_dir(&dir).unwrap();
+        std::fs::write(&file, []).unwrap();
+        write_image(&self.before, &dir);
+        let name = format!("{}::child", module_path!().split_once("::").unwrap().1);
+        let output = Command::new(std::env::current_exe().unwrap())
+            .args([&name, "--exact", "--ignored", "--nocapture"])
+            .env("LD_PRELOAD", self.library.path().join("trace.so"))
+            .env("FAULT_WORKLOAD", format!("{:?}", self.workload))
+            .envs([("FAULT_DIR", &dir), ("FAULT_TRACE", &file)])
+            .envs(faults.iter().map(|(name, value)| (name, value.to_string())))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{faults:?}: {}", String::from_utf8_lossy(&output.stderr));
+        let trace = Trace::parse(&self.before, std::fs::read(file).unwrap().into());
+        let is_complete = trace.image(trace.events.len(), Survivors::All) == read_image(&dir);
+        assert!(is_complete, "{faults:?}: the store changed a file with a call that trace.c does not record");
+        trace
+    }
+
+    /// Checks the recovery from a power failure after `count` events.
+    async fn recovers(&self, trace: &Trace, count: usize, survivors: Survivors) -> anyhow::Result<()> {
+        let notes = |text| trace.events[..count].iter().filter(|event| is_note(event, text)).count();
+        let allowed = &self.plan.states[notes("acknowledged")..=notes("begun")];
+        let dir = scratch();
+        write_image(&trace.image(count, survivors), dir.path());
+        let opened = open_small(self.workload.config(dir.path())).context("opening")?;
+        let used = tokio::time::timeout(TIMEOUT, self.holds_and_works(&opened, allowed)).await;
+        drop(opened.meta);
+        let closed = opened.store.close(TIMEOUT).await;
+        used??;
+        closed.context("closing")
+    }
+
+    async fn holds_and_works(&self, opened: &Opened, allowed: &[State]) -> anyhow::Result<()> {
+        let store = &opened.store;
+        let mut state = read_state(store, opened.replicas.iter()).await?;
+        ensure!(
+            allowed.contains(&state),
+            "found {:?}, acknowledged {:?}",
+            summary(&state),
+            summary(&allowed[0])
+        );
+        let (log_start, log_end) =
+            state.get(&A).map_or((0, 0), |(found, _)| (found.log_start, found.log_end));
+        let further = append(A, log_start, vec![batch(log_end, 1, 9)]);
+        let further = ReplicaWrite { leader_epoch: LeaderEpoch(9), ..further };
+        workload::apply(&mut state, &further);
+        write(store, vec![further]).await.context("writing")?;
+        Step::Drain(false).run(store, || ()).await.context("finishing background work")?;
+        let after = read_state(store, state.values().map(|(replica, _)| replica)).await?;
+        ensure!(after == state, "background work turned {:?} into {:?}", summary(&state), summary(&after));
+        ensure!(
+            !store.shared.segments.paths.segment(schema::MIGRATED).exists(),
+            "the migration is unfinished"
+        );
+        let mut keys = store.bytes_by_key().await?;
+        keys.retain(|_, bytes| *bytes > 0);
+        ensure!(keys.len() <= 1, "the re-encryption is unfinished: {keys:?}");
+        Ok(())
+    }
+
+    /// As [`Rig::recovers`]. Traces depend on the timing of threads, so a failure keeps its trace and its image.
+    async fn assert_recovers(&self, trace: &Trace, count: usize, survivors: Survivors) {
+        if let Err(error) = self.recovers(trace, count, survivors).await {
+            let kept = TempDir::new().unwrap().keep();
+            write_image(&trace.image(count, survivors), &kept);
+            std::fs::write(kept.join("trace.txt"), trace.lines[..count].join("\n")).unwrap();
+            let (workload, kept) = (self.workload, kept.display());
+            panic!(
+                "{workload:?}, survivors {survivors:?}, image in {kept}: {error:#}\n{}",
+                story(trace, count)
+            );
+        }
+    }
+
+    /// Checks power failures at the end of a trace, and soon after its fault. `turn` chooses among them.
+    async fn assert_recovers_after(&self, trace: &Trace, fault: usize, turn: usize) {
+        let soon = crash_points(trace).into_iter().filter(|count| *count > fault).take(8);
+        let mut cases = cases([trace.events.len()].into_iter().chain(soon));
+        if !is_exhaustive() {
+            cases = vec![cases[turn % 4], cases[(turn * 7 + 5) % cases.len()]];
+        }
+        for (count, survivors) in cases {
+            self.assert_recovers(trace, count, survivors).await;
+        }
+    }
+}
+
+async fn read_state(store: &Store, replicas: impl Iterator<Item = &StoredReplica>) -> anyhow::Result<State> {
+    let mut state = State::new();
+    for replica in replicas {
+        let batches = store.read(replica.partition, 0, u64::MAX, usize::MAX).await.context("reading")?;
+        state.insert(replica.partition, (replica.clone(), batches));
+    }
+    Ok(state)
+}
+
+fn summary(state: &State) -> Vec<impl std::fmt::Debug> {
+    state.values().map(|(replica, batches)| (replica.clone(), spans(batches))).collect()
+}
+
+fn is_note(event: &Event, start: &str) -> bool {
+    matches!(event, Event::Note(text) if text.starts_with(start))
+}
+
+/// Returns the last events before `count`, without the writes.
+fn story(trace: &Trace, count: usize) -> String {
+    let is_notable = |line: &&str| !line.starts_with("write") && *line != "allocate";
+    let lines: Vec<_> = trace.lines[..count].iter().map(String::as_str).filter(is_notable).collect();
+    lines[lines.len().saturating_sub(40)..].join("\n")
+}
+
+/// Returns the moments before each sync, and the end. What a power failure can leave at any other moment, it can also leave at the
+/// next of these, when no less is acknowledged.
+fn crash_points(trace: &Trace) -> Vec<usize> {
+    let is_point = |count: &usize| matches!(trace.events.get(*count), None | Some(Event::Sync { .. }));
+    (0..=trace.events.len()).filter(is_point).collect()
+}
+
+/// Returns four cases for each moment.
+fn cases(points: impl IntoIterator<Item = usize>) -> Vec<(usize, Survivors)> {
+    let seeded = |count: usize, index: u64| Survivors::Seeded(count as u64 * 2 + index);
+    let survivors = |count| [Survivors::None, seeded(count, 0), Survivors::All, seeded(count, 1)];
+    points.into_iter().flat_map(|count| survivors(count).map(|survivors| (count, survivors))).collect()
+}
+
+async fn power_failures(workload: Workload) {
+    let rig = Rig::new(workload).await;
+    let trace = rig.run(&[]);
+    assert!(
+        trace.events.iter().any(|event| is_note(event, "closed")),
+        "{}",
+        story(&trace, trace.events.len())
+    );
+    let has_line = |start: &str, part: &str| {
+        trace.lines.iter().any(|line| line.starts_with(start) && line.contains(part))
+    };
+    assert!(has_line("unlink segments/", ".sqlite"));
+    assert_eq!(has_line("hole", "00000000.sqlite"), workload == Workload::Punching);
+    // With four cases for each sync, this stride still visits every sync.
+    let mut cases: Vec<_> = cases(crash_points(&trace)).into_iter().step_by(stride(3)).collect();
+    // A killed process, after each rename and unlink, or after every change.
+    for (index, event) in trace.events.iter().enumerate() {
+        let Event::Change(change) = event else { continue };
+        if is_exhaustive() || matches!(change, disk::Change::Entry { removed: Some(_), .. }) {
+            cases.push((index + 1, Survivors::All));
+        }
+    }
+    for (count, survivors) in cases {
+        rig.assert_recovers(&trace, count, survivors).await;
+    }
+}
+
+#[tokio::test]
+async fn a_power_failure_during_commits_and_rewrites_loses_nothing() {
+    power_failures(Workload::Commits).await;
+}
+
+#[tokio::test]
+async fn a_power_failure_during_reencryption_loses_nothing() {
+    power_failures(Workload::Reencryption).await;
+}
+
+#[tokio::test]
+async fn a_power_failure_during_a_migration_loses_nothing() {
+    power_failures(Workload::Migration).await;
+}
+
+#[tokio::test]
+async fn a_power_failure_while_holes_are_punched_loses_nothing() {
+    power_failures(Workload::Punching).await;
+}
+
+#[tokio::test]
+async fn a_failed_sync_stops_the_store_and_loses_nothing() {
+    let mut ignored = Vec::new();
+    for workload in Workload::ALL {
+        let rig = Rig::new(workload).await;
+        let syncs = crash_points(&rig.run(&[])).len() - 1;
+        for (turn, sync) in (0..syncs).step_by(stride(5)).enumerate() {
+            let trace = rig.run(&[("FAULT_SYNC", sync)]);
+            // The number of syncs varies a little with the timing of background work.
+            let is_fault = |event: &Event| matches!(event, Event::FailedSync { .. });
+            let Some(fault) = trace.events.iter().position(is_fault) else { continue };
+            match stops(&rig.plan, &trace, fault) {
+                Ok(()) => rig.assert_recovers_after(&trace, fault, turn).await,
+                Err(error) => {
+                    ignored.push(format!("{workload:?}, sync {sync}: {error}\n{}", story(&trace, fault + 1)))
+                }
+            }
+        }
+    }
+    assert!(ignored.is_empty(), "{}", ignored.join("\n\n"));
+}
+
+/// Checks that a failed sync is reported, and that nothing is acknowledged after it.
+fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
+    let (before, after) = trace.events.split_at(fault);
+    let Event::FailedSync { path, caller, .. } = &after[0] else { unreachable!() };
+    let notes = |events: &[Event], text| events.iter().filter(|event| is_note(event, text)).count();
+    if caller == "unchecked" || notes(before, "closed") > 0 {
+        return Ok(());
+    }
+    ensure!(notes(after, "failed") + notes(after, "not opened") == 1, "the failure was not reported");
+    ensure!(notes(after, "failed Closed") == 0, "the failure was reported as a regular close");
+    let acknowledged = notes(before, "acknowledged");
+    for index in acknowledged..acknowledged + notes(after, "acknowledged") {
+        // The other thread may finish its step. The writer also continues until it learns of a failure in the rewriter's own files,
+        // on which no write depends.
+        let (is_write, is_in_flight) =
+            (matches!(plan.steps[index], Step::Write(_)), index < notes(before, "begun"));
+        let is_concurrent = match caller.as_str() {
+            "store-rewriter" => is_in_flight || (is_write && path.starts_with("segments")),
+            "store-writer" => !is_write,
+            _ => false,
+        };
+        ensure!(is_concurrent, "step {index} was acknowledged after the failure");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_full_disk_is_waited_for_and_loses_nothing() {
+    for workload in Workload::ALL {
+        let rig = Rig::new(workload).await;
+        let calls = rig.run(&[]).events.iter().filter(|event| matches!(event, Event::Allocate(_))).count();
+        for (turn, call) in (0..calls).step_by(stride(17)).enumerate() {
+            let trace = rig.run(&[("FAULT_SPACE", call), ("FAULT_SPACE_CALLS", [2, 3, 5][turn % 3])]);
+            let is_fault = |event: &Event| matches!(event, Event::Allocate(false));
+            let Some(fault) = trace.events.iter().position(is_fault) else { continue };
+            // A start may be refused. A drain, which only tests request, does not postpone its work as the rewriter does.
+            let begun = trace.events.iter().filter(|event| is_note(event, "begun")).count();
+            let is_draining = begun > 0 && matches!(rig.plan.steps[begun - 1], Step::Drain(_));
+            let is_expected = |event: &Event| {
+                is_note(event, "closed")
+                    || is_note(event, "not opened")
+                    || (is_draining && is_note(event, "failed for now"))
+            };
+            let story = story(&trace, trace.events.len());
+            assert!(
+                trace.events.iter().any(is_expected),
+                "{workload:?}, call {call}: the store failed\n{story}"
+            );
+            rig.assert_recovers_after(&trace, fault, turn).await;
+        }
+    }
+}
+
+/// Shows that the other tests would notice a missing sync, and that `kill -9` would not.
+#[tokio::test]
+async fn a_missing_sync_is_noticed() {
+    let omissions: [fn(&str, Node) -> bool; 4] = [
+        |path, _| path == "pubsub.sqlite-wal",
+        |path, node| path.starts_with("segments") && node != Node::Directory,
+        |path, _| path == "segments",
+        |path, _| path.is_empty(),
+    ];
+    let rig = Rig::new(Workload::Commits).await;
+    for (index, is_omitted) in omissions.into_iter().enumerate() {
+        let mut trace = rig.run(&[]);
+        trace.events.retain(|event| !matches!(event, Event::Sync { path, node } if is_omitted(path, *node)));
+        let count = trace.events.iter().rposition(|event| is_note(event, "acknowledged")).unwrap() + 1;
+        rig.recovers(&trace, count, Survivors::All).await.unwrap();
+        assert!(rig.recovers(&trace, count, Survivors::None).await.is_err(), "omission {index}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "the child process of the other tests in this module"]
+async fn child() {
+    let Ok(name) = std::env::var("FAULT_WORKLOAD") else { return };
+    let workload = Workload::ALL.into_iter().find(|workload| format!("{workload:?}") == name).unwrap();
+    let dir = PathBuf::from(std::env::var_os("FAULT_DIR").unwrap());
+    let opened = match open_small(workload.config(&dir)) {
+        Ok(opened) => opened,
+        Err(error) => return note(&format!("not opened: {error:?}")),
+    };
+    let work = async {
+        for step in workload.plan().steps {
+            note("begun");
+            step.run(&opened.store, || note("acknowledged")).await?;
+        }
+        opened.store.close(TIMEOUT).await
+    };
+    match tokio::time::timeout(TIMEOUT, work).await.unwrap() {
+        Ok(()) => note("closed"),
+        Err(error) if error.is_passing() => note(&format!("failed for now: {error:?}")),
+        Err(error) => note(&format!("failed {error:?}")),
+    }
+}
+
+/// Appends a line to the trace, in order with the file operations.
+fn note(text: &str) {
+    let mut trace =
+        std::fs::File::options().append(true).open(std::env::var_os("FAULT_TRACE").unwrap()).unwrap();
+    trace.write_all(format!("note {text}\n").as_bytes()).unwrap();
+}

@@ -1,0 +1,196 @@
+//! One transaction of `pubsub.sqlite`. It works on drafts of the logs, which replace those in memory only after the commit.
+
+use super::append::{Appender, Run};
+use super::catalog::{self, Extent};
+use super::error::StoreError;
+use super::head::{Head, HeadRow};
+use super::parts::{self, Logs, Part};
+use super::producers::Update;
+use super::shared::Shared;
+use pubsub_core::ids::{TopicId, TopicPartition};
+use rusqlite::Connection;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+static NO_ROWS: VecDeque<Arc<HeadRow>> = VecDeque::new();
+
+/// How a log changes: its head loses `skip` rows at the front, and gains `added`.
+pub(super) struct Change {
+    pub(super) part: Part,
+    pub(super) skip: usize,
+    pub(super) added: Vec<Arc<HeadRow>>,
+}
+
+/// A log as it will be.
+pub(super) struct Draft<'a> {
+    pub(super) partition: TopicPartition,
+    pub(super) part: Part,
+    old: &'a VecDeque<Arc<HeadRow>>,
+    skip: usize,
+    pub(super) added: Vec<Arc<HeadRow>>,
+}
+
+impl Draft<'_> {
+    pub(super) fn empty(partition: TopicPartition, id: i64) -> Self {
+        Self { partition, part: Part { id, ..Part::default() }, old: &NO_ROWS, skip: 0, added: Vec::new() }
+    }
+
+    pub(super) fn rows(&self) -> impl DoubleEndedIterator<Item = &Arc<HeadRow>> {
+        self.old.range(self.skip..).chain(&self.added)
+    }
+
+    /// Takes all rows out of the head. Those that stay go back into `added`.
+    pub(super) fn take_rows(&mut self) -> Vec<Arc<HeadRow>> {
+        let rows = self.rows().cloned().collect();
+        (self.skip, self.added) = (self.old.len(), Vec::new());
+        rows
+    }
+
+    /// Takes the first rows out of the head, which an earlier transaction wrote.
+    pub(super) fn skip_rows(&mut self, count: usize) {
+        self.skip += count;
+    }
+
+    /// Brings the replica's row and its producers up to date.
+    pub(super) fn save(&mut self, sql: &Connection) -> rusqlite::Result<()> {
+        let unsaved = self.rows().rev().take_while(|stored| stored.row.header.base >= self.part.saved_end);
+        let unsaved: Vec<&HeadRow> = unsaved.map(|stored| &**stored).collect();
+        Update::of(unsaved.into_iter().rev()).write(sql, self.part.id)?;
+        parts::save(sql, self.partition, &mut self.part)
+    }
+
+    /// Replaces extents in the catalog. The replica must be saved afterwards.
+    pub(super) fn swap(&mut self, sql: &Connection, old: &[Extent], new: &[Extent]) -> rusqlite::Result<()> {
+        for extent in old {
+            catalog::remove(sql, extent)?;
+            self.part.bytes = self.part.bytes.saturating_sub(extent.bytes);
+        }
+        for extent in new {
+            catalog::insert(sql, extent)?;
+            self.part.bytes += extent.bytes;
+        }
+        Ok(())
+    }
+}
+
+pub(super) struct Transaction<'a> {
+    pub(super) sql: &'a Connection,
+    pub(super) shared: &'a Shared,
+    logs: &'a Logs,
+    /// `None` for a deleted log.
+    drafts: BTreeMap<TopicPartition, Option<Draft<'a>>>,
+    pub(super) head: Head,
+    /// Head rows from this id on are inserted at the end of the transaction.
+    first_new_id: i64,
+    pub(super) next_part: i64,
+    pub(super) truncates: bool,
+}
+
+impl<'a> Transaction<'a> {
+    pub(super) fn new(
+        sql: &'a Connection,
+        shared: &'a Shared,
+        logs: &'a Logs,
+        head: Head,
+        next_part: i64,
+    ) -> Self {
+        let (drafts, first_new_id) = (BTreeMap::new(), head.next_id);
+        Self { sql, shared, logs, drafts, head, first_new_id, next_part, truncates: false }
+    }
+
+    /// Returns the draft of a stored log. Unless it is put back, all changes to it are lost, so that only an error may come between.
+    pub(super) fn take(&mut self, partition: TopicPartition) -> Option<Draft<'a>> {
+        self.drafts.remove(&partition).unwrap_or_else(|| {
+            let log = self.logs.get(&partition)?;
+            Some(Draft { partition, part: log.part, old: &log.rows, skip: 0, added: Vec::new() })
+        })
+    }
+
+    pub(super) fn put(&mut self, partition: TopicPartition, draft: Option<Draft<'a>>) {
+        self.drafts.insert(partition, draft);
+    }
+
+    /// Changes a log and saves it, unless it was deleted or has started over since it had this id. Returns whether it did.
+    pub(super) fn edit(
+        &mut self,
+        partition: TopicPartition,
+        part: i64,
+        edit: impl FnOnce(&mut Self, &mut Draft<'a>) -> Result<bool, StoreError>,
+    ) -> Result<bool, StoreError> {
+        let mut draft = self.take(partition);
+        let mut is_edited = false;
+        if let Some(draft) = draft.as_mut().filter(|draft| draft.part.id == part) {
+            // While the rows that hold its producers' changes are still there.
+            if draft.part.is_unsaved {
+                draft.save(self.sql)?;
+            }
+            is_edited = edit(self, draft)?;
+            if is_edited {
+                draft.save(self.sql)?;
+            }
+        }
+        self.put(partition, draft);
+        Ok(is_edited)
+    }
+
+    /// Saves every log of this transaction, and the given ones, whose row is behind.
+    pub(super) fn save_all(&mut self, others: impl Iterator<Item = TopicPartition>) -> rusqlite::Result<()> {
+        for partition in others {
+            let draft = self.take(partition);
+            self.put(partition, draft);
+        }
+        let mut behind = self.drafts.values_mut().flatten().filter(|draft| draft.part.is_unsaved);
+        behind.try_for_each(|draft| draft.save(self.sql))
+    }
+
+    pub(super) fn delete_row(&mut self, stored: &HeadRow) -> rusqlite::Result<()> {
+        if stored.id < self.first_new_id {
+            self.head.delete(self.sql, stored.id, stored.weight())?;
+        }
+        Ok(())
+    }
+
+    /// Writes the new batches of prepared topics straight into segments. Their older batches in the head go along, because the head
+    /// must be the end of each log.
+    pub(super) fn bypass_head(
+        &mut self,
+        appender: &mut Appender,
+        topics: &BTreeMap<TopicId, bool>,
+    ) -> Result<(), StoreError> {
+        let mut moved = Vec::new();
+        for draft in self.drafts.values_mut().flatten() {
+            let has_new = draft.added.last().is_some_and(|last| last.id >= self.first_new_id);
+            if has_new && topics.contains_key(&draft.partition.topic) {
+                draft.save(self.sql)?;
+                moved.push((draft.partition, draft.part.id, draft.take_rows()));
+            }
+        }
+        let runs = moved.iter().map(|(partition, part, rows)| Run {
+            partition: *partition,
+            part: *part,
+            rows: rows.iter().map(|stored| &stored.row).collect(),
+        });
+        let appended = appender.append(self.shared, self.sql, &runs.collect::<Vec<_>>())?;
+        for ((partition, part, rows), extents) in moved.iter().zip(&appended.extents) {
+            rows.iter().try_for_each(|stored| self.delete_row(stored))?;
+            self.edit(*partition, *part, |this, draft| {
+                Ok(draft.swap(this.sql, &[], extents).map(|()| true)?)
+            })?;
+        }
+        Ok(appended.usage.iter().try_for_each(|usage| catalog::record(self.sql, usage))?)
+    }
+
+    /// Inserts the new head rows, in the order of their ids so that SQLite appends them. Returns the changes to the logs.
+    pub(super) fn finish(&mut self) -> rusqlite::Result<Vec<(TopicPartition, Option<Change>)>> {
+        let drafts = std::mem::take(&mut self.drafts);
+        let rows =
+            drafts.values().flatten().flat_map(|draft| draft.added.iter().map(|row| (draft.part.id, row)));
+        let mut new: Vec<_> = rows.filter(|(_, row)| row.id >= self.first_new_id).collect();
+        new.sort_unstable_by_key(|(_, row)| row.id);
+        for (part, row) in new {
+            self.head.insert(self.sql, part, row)?;
+        }
+        let change = |Draft { part, skip, added, .. }| Change { part, skip, added };
+        Ok(drafts.into_iter().map(|(partition, draft)| (partition, draft.map(change))).collect())
+    }
+}

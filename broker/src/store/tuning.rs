@@ -1,0 +1,55 @@
+//! The sizes that govern the head, segments and rewrites. All follow from the size of a segment, so that tests can shrink them
+//! together.
+
+use std::time::Duration;
+
+const SEGMENT_BYTES: u64 = 64 << 20;
+/// Makes segments small, so that tests roll them constantly.
+const SEGMENT_BYTES_VARIABLE: &str = "PUBSUB_TEST_SEGMENT_BYTES";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tuning {
+    /// A segment of this size gets no more batches.
+    pub(super) segment_bytes: u64,
+}
+
+impl Tuning {
+    pub(super) fn from_environment() -> Self {
+        let given = std::env::var(SEGMENT_BYTES_VARIABLE).ok().and_then(|text| text.parse().ok());
+        Self { segment_bytes: given.unwrap_or(SEGMENT_BYTES).clamp(4_096, SEGMENT_BYTES) }
+    }
+
+    /// A head table of this size is flushed. At twice the size, writes wait for the flush.
+    pub(super) fn head_bytes(self) -> u64 {
+        self.segment_bytes / 2
+    }
+
+    /// An extent of this size gets no more batches, which bounds the work of splitting one.
+    pub(super) fn extent_bytes(self) -> u64 {
+        self.segment_bytes / 64
+    }
+
+    /// What a rewrite copies between two pauses.
+    pub(super) fn step_bytes(self) -> u64 {
+        self.segment_bytes / 16
+    }
+
+    /// Free space that background work leaves for commits.
+    pub(super) fn spare_bytes(self) -> u64 {
+        self.segment_bytes / 4
+    }
+
+    /// Returns whether a topic's share of a commit goes straight into a segment. That takes five more syncs, so slow disks need
+    /// more bytes to gain from it, and it costs a page of the catalog for each partition.
+    pub(super) fn is_direct(self, bytes: u64, partitions: u64, sync: Duration) -> bool {
+        let least = self.segment_bytes / 256;
+        let slowness = u64::try_from(sync.as_micros() / 400).unwrap_or(u64::MAX).clamp(1, 16);
+        bytes >= least * slowness && bytes >= least / 8 * partitions
+    }
+
+    /// Returns a background interval, shortened as much as the segments are.
+    pub(super) fn scaled(self, interval: Duration) -> Duration {
+        let ratio = u32::try_from(SEGMENT_BYTES / self.segment_bytes).unwrap_or(u32::MAX);
+        (interval / ratio).max(Duration::from_millis(50))
+    }
+}
