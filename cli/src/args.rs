@@ -7,6 +7,7 @@ use crate::connection::be_quiet;
 use crate::exit::EXIT_CODES;
 use crate::grant::GrantCommand;
 use crate::group::GroupCommand;
+use crate::inspect::InspectArgs;
 use crate::local::LocalArgs;
 use crate::publish::PublishArgs;
 use crate::restore::RestoreArgs;
@@ -99,6 +100,16 @@ pub(crate) enum Command {
     /// Compare the replicas of a topic and report the first difference
     #[command(after_help = CHECK_EXAMPLES)]
     Check(CheckArgs),
+    /// List, verify, dump or query the records in a broker's data directory
+    #[command(after_help = crate::inspect::EXAMPLES)]
+    Inspect(InspectArgs),
+    /// Convert a stopped broker's data directory so that version 0.2.0 can open it
+    #[command(after_help = "Example:\n  pubsub downgrade --data pubsub-data/broker-1")]
+    Downgrade {
+        /// The broker's data directory. Its volume needs free space for a copy of the records
+        #[arg(long, value_name = "DIR", env = "PUBSUB_DATA_DIR")]
+        data: std::path::PathBuf,
+    },
     /// Back up the topics, records and committed offsets of a running cluster
     #[command(after_help = crate::backup::EXAMPLES)]
     Backup(BackupArgs),

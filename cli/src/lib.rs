@@ -9,6 +9,7 @@ mod connection;
 mod exit;
 mod grant;
 mod group;
+mod inspect;
 mod local;
 mod output;
 mod programs;
@@ -75,6 +76,14 @@ async fn command_of(command: Command) -> Result<(), Failure> {
         Command::Group(command) => group::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,
         Command::Check(args) => check::run(args).await,
+        Command::Inspect(args) => inspect::run(&args),
+        Command::Downgrade { data } => {
+            pubsub_broker::store::downgrade(&data).map_err(inspect::failure)?;
+            output::line(
+                "version 0.2.0 can open this directory, unless the cluster has reached feature level 8",
+            );
+            Ok(())
+        }
         Command::Backup(args) => backup::run(args).await,
         Command::Restore(args) => restore::run(args).await,
         Command::Bench(args) => {

@@ -10,6 +10,7 @@ use serde::Serialize;
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::Write;
+use std::ops::ControlFlow;
 use std::sync::OnceLock;
 
 /// The message for a reader that is gone.
@@ -63,12 +64,20 @@ pub(crate) fn table(headings: &[&str]) -> Table {
 /// Prints lines to standard output. A failure does not stop the command, whose exit code must still report what it did; see
 /// [`failure`].
 pub(crate) fn line(text: &str) {
+    let _ = rows(&format!("{}\n", escaped_lines(text.trim_end())));
+}
+
+/// Prints whole lines that are already escaped. Breaks if no more can be printed.
+pub(crate) fn rows(text: &str) -> ControlFlow<()> {
     let mut out = std::io::stdout().lock();
-    let written = writeln!(out, "{}", escaped_lines(text.trim_end())).and_then(|()| out.flush());
+    let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) else {
+        return ControlFlow::Continue(());
+    };
     // A reader that has seen enough is no error, as in other tools.
-    if let Some(error) = written.err().filter(|error| error.kind() != std::io::ErrorKind::BrokenPipe) {
+    if error.kind() != std::io::ErrorKind::BrokenPipe {
         FAILURE.get_or_init(|| format!("can't print: {error}"));
     }
+    ControlFlow::Break(())
 }
 
 /// Escapes every control character but line feeds, so that no text from a broker or a file can send commands to a terminal.

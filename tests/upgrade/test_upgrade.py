@@ -59,6 +59,12 @@ def start_and_lead(deployment: Deployment, broker: int, path: str) -> None:
     report(f"broker {broker} runs the {'released' if path == RELEASED else 'current'} program")
 
 
+def downgrade(deployment: Deployment, broker: int) -> None:
+    assert deployment.start(broker, RELEASED).wait(DEADLINE) != 0
+    assert "has schema 7" in deployment.log(f"broker-{broker}").splitlines()[-1]
+    run(CURRENT, "downgrade", "--data", str(deployment.directory / f"broker-{broker}"))
+
+
 def test_nothing_is_lost_or_duplicated_in_a_rolling_upgrade_with_a_rollback(deployment, loads, large) -> None:
     remote_reads = RemoteReads(deployment)
     with running(loads, pause=0.1) as progress:
@@ -69,6 +75,8 @@ def test_nothing_is_lost_or_duplicated_in_a_rolling_upgrade_with_a_rollback(depl
                 deployment.stop(f"broker-{broker}")
                 # The broker has records to catch up on, and the others serve everything.
                 progress()
+                if path == RELEASED:
+                    downgrade(deployment, broker)
                 start_and_lead(deployment, broker, path)
             large.publish()
             remote_reads.check()
@@ -93,6 +101,7 @@ def test_the_new_feature_level_is_reached_under_load_and_ends_rollbacks(deployme
         assert large.publish()
         with deployment.disruption():
             deployment.stop("broker-3")
+            downgrade(deployment, 3)
             assert deployment.start(3, RELEASED).wait(DEADLINE) != 0
             # It checks the last batch of each log before it reads the level, and cannot parse a large one.
             refusal = deployment.log("broker-3").splitlines()[-1]

@@ -30,6 +30,7 @@ mod records;
 mod released;
 mod resilience;
 mod retention;
+mod storage;
 mod streams;
 mod tls;
 mod work;
