@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers storage-scale image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -125,6 +125,10 @@ bench-peers: setup ## Compare with NATS JetStream and Kafka on this machine (ARG
 slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind
 	cargo build --workspace --bins --tests
 	cargo test --workspace --test process four_thousand_slow_readers -- --ignored --nocapture
+
+storage-scale: setup ## Check startup, memory, deletion and retention with 10 GB and 3,000 partitions (GIGABYTES=n, PUBSUB_PROGRAM=FILE)
+	$(if $(PUBSUB_PROGRAM),,cargo build --release -p pubsub-cli)
+	@PUBSUB_PROGRAM=$(or $(PUBSUB_PROGRAM),$(CARGO_TARGET_DIR)/release/pubsub) scripts/storage-scale.py
 
 readers: setup ## Measure what many waiting readers cost publishers, release build (READERS=200, SECONDS_EACH=60)
 	@scripts/readers.sh

@@ -40,7 +40,7 @@ broker:
   # Publishes are rejected when the volume has fewer free bytes than this. If null, the threshold is 5 % of the volume, but at
   # least 256 MiB.
   minFreeBytes: null
-  # Shrink the database file at each broker start, returning the space of deleted records to the volume.
+  # After each broker start, rewrite the segment files that hold deleted records, returning their space sooner.
   vacuum: false
   # Origins (CORS) whose web pages are allowed to read responses and make changes. ["*"] allows any origin.
   corsOrigins: []

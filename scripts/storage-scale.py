@@ -1,0 +1,135 @@
+#!/usr/bin/env python3
+"""Check one broker with much data: what a start and a deletion read, its memory, and its disk use under retention.
+
+Needs Linux, and GIGABYTES (10) of free space in TMPDIR. PUBSUB_PROGRAM names the program; the broker listens on PORT_BASE (28300).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+PROGRAM = os.environ["PUBSUB_PROGRAM"]
+PORT = int(os.environ.get("PORT_BASE", "28300"))
+GIGABYTES = float(os.environ.get("GIGABYTES", "10"))
+URL = f"http://127.0.0.1:{PORT}"
+MB = 1_000_000
+PARTITIONS = 3_000
+RETENTION_SECONDS = 6
+
+
+def wait_until(condition: Callable[[], object], seconds: float = 120) -> float:
+    began = time.monotonic()
+    while True:
+        with contextlib.suppress(OSError):
+            if condition():
+                return time.monotonic() - began
+        if time.monotonic() - began > seconds:
+            sys.exit(f"timed out after {seconds} s")
+        time.sleep(0.1)
+
+
+def call(method: str, path: str, body: bytes | None = None) -> bytes:
+    request = urllib.request.Request(URL + path, body, {"content-type": "application/json"}, method=method)
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return bytes(response.read())
+
+
+@contextlib.contextmanager
+def broker(data: Path) -> Iterator[int]:
+    """Run a broker, and kill it at the end, so that the next start has to recover."""
+    environment = {"BROKER_ID": 1, "VOTERS": 1, "DISCOVERY_URL": "", "PUBSUB_DATA_DIR": data, "PUBSUB_LOG": "warn"}
+    environment |= {"BROKER_HTTP_PORT": PORT, "ELECTION_PORT": PORT + 1}
+    process = subprocess.Popen([PROGRAM, "run-broker"], env={name: str(value) for name, value in environment.items()})
+    try:
+        wait_until(lambda: call("GET", "/readyz"))
+        yield process.pid
+    finally:
+        process.kill()
+        process.wait()
+
+
+def statistic(pid: int, file: str, name: str) -> int:
+    lines = Path(f"/proc/{pid}/{file}").read_text().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(name))
+
+
+def disk_bytes(data: Path) -> int:
+    total = 0
+    for file in data.rglob("*"):
+        with contextlib.suppress(FileNotFoundError):
+            total += file.stat().st_blocks * 512
+    return total
+
+
+def spread(topic: str, seconds: float) -> None:
+    """Publish records of 1 kB, with keys that spread them over all partitions."""
+    until, sent = time.monotonic() + seconds, 0
+    while time.monotonic() < until:
+        records = [{"key": str(sent + index), "value": "x" * 1_000} for index in range(500)]
+        call("POST", f"/topics/{topic}/publish", json.dumps({"records": records}).encode())
+        sent += len(records)
+
+
+def check(name: str, value: float, limit: float) -> bool:
+    print(f"{name}: {value:.2f} (limit {limit})", flush=True)
+    return value <= limit
+
+
+def large_volume(data: Path) -> list[bool]:
+    with broker(data) as pid:
+        wait_until(lambda: call("POST", "/admin/topics?name=large&rf=1"))
+        call("POST", "/admin/topics?name=small&rf=1&partitions=100")
+        spread("small", 5)
+        while disk_bytes(data) < GIGABYTES * 1_000 * MB:
+            bulk = ["bench", "bulk", "--brokers", URL, "--topic", "large", "--clients", "2", "--bytes", "1000"]
+            subprocess.run([PROGRAM, *bulk, "--seconds", "3"], check=True, stdout=subprocess.DEVNULL)
+        results = [check("peak memory while filling, MiB", statistic(pid, "status", "VmHWM") / 1_024, 256)]
+    with broker(data) as pid:
+        read, before = statistic(pid, "io", "rchar"), disk_bytes(data)
+        results.append(check(f"read at startup with {before // MB} MB, MB", read / MB, 100))
+        wait_until(lambda: call("DELETE", "/admin/topics/large"))
+        seconds = wait_until(lambda: len(list(data.glob("segments/*"))) < 20 and disk_bytes(data) < before / 10)
+        results.append(check("time to return a deleted topic's space, s", seconds, 20))
+        results.append(check("read meanwhile, MB", (statistic(pid, "io", "rchar") - read) / MB, 20))
+    return results
+
+
+def retention(data: Path) -> list[bool]:
+    with broker(data) as pid:
+        settings = f"rf=1&partitions=1000&retention_ms={RETENTION_SECONDS * 1_000}"
+        topics = [f"aged-{number}" for number in range(PARTITIONS // 1_000)]
+        for topic in topics:
+            wait_until(lambda topic=topic: call("POST", f"/admin/topics?name={topic}&{settings}"))
+        peaks = []
+        for _ in range(12):
+            sizes = []
+            for topic in topics * 10:
+                spread(topic, RETENTION_SECONDS / len(topics) / 10)
+                sizes.append(disk_bytes(data))
+            peaks.append(max(sizes) // MB)
+        print(f"peak disk use in each retention period, MB: {peaks}")
+        return [
+            check("disk use in the last five periods / the five before", max(peaks[7:]) / max(peaks[2:7]), 1.3),
+            check(f"peak memory with {PARTITIONS} partitions, MiB", statistic(pid, "status", "VmHWM") / 1_024, 256),
+        ]
+
+
+def main() -> int:
+    results = []
+    for measure in (large_volume, retention):
+        with tempfile.TemporaryDirectory() as data:
+            results += measure(Path(data))
+    return int(not all(results))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
