@@ -64,8 +64,8 @@ broker:
   terminationGracePeriodSeconds: 90
   # Seconds between a pod's removal from the Service and SIGTERM, so that no request reaches a closed port.
   preStopSleepSeconds: 3
-  # Seconds that a broker must be ready before a rolling update continues. A broker is ready once its replicas are in sync. A voter
-  # whose volume was replaced must also have regained its vote.
+  # Seconds that a broker must be ready before a rolling update continues. A broker is ready once its replicas are in sync, or
+  # have made no progress for ten minutes. A voter whose volume was replaced must also have regained its vote.
   minReadySeconds: 10
   # Allow an upgrade while some brokers are not ready. Set this if the purpose of the upgrade is to repair those brokers.
   upgradeWhileMissing: false
