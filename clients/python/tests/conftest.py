@@ -50,5 +50,6 @@ def topic(client: Client) -> str:
 
 def new_topic(client: Client, partitions: int = 1) -> str:
     name = f"t-{uuid.uuid4()}"
-    assert client.admin.create_topic(name, partitions=partitions, rf=3)["created"]
+    # `created` is false if the client had to repeat a request that had taken effect.
+    assert client.admin.create_topic(name, partitions=partitions, rf=3)["topic"] == name
     return name
