@@ -172,10 +172,14 @@ fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, OpenError> 
     let mut records = schema::open_writer(&paths.records, &schema::RECORDS)?;
     let meta = schema::open_writer(&paths.meta, &schema::META)?;
     let (hard, counted) = identity::identify(&paths, &records, &meta, config.broker_id)?;
+    // SQLite ignores a failure to sync the directory of a new write-ahead log, without which a checkpoint could tear its file.
+    let sync_directory = || volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir));
+    sync_directory()?;
     if schema::is_unsegmented(&records).map_err(|source| OpenError::sqlite(&paths.records, source))? {
         records = migrate::to_segments(&paths, records)?;
     }
     let counted = identity::count_start(&paths, &records, integer(hard.boot + 1), counted)?;
+    sync_directory()?;
     let segments = Segments::new(paths.clone(), hard.storage_id);
     let (shared, found) =
         startup::load(&records, segments, (config.key.as_ref(), &config.keys_old), tuning, config.vacuum)?;
@@ -183,7 +187,7 @@ fn open_tuned(config: StoreConfig, tuning: Tuning) -> Result<Opened, OpenError> 
     let readers = Readers::open(Arc::clone(&shared))?;
     let events = EventLog::open(&paths.meta, hard.storage_id)?;
     let meta = MetaStore::start(meta, paths.clone(), hard, counted, Arc::clone(&lock))?;
-    volume::sync_directory(&paths.dir).map_err(volume::io("sync", &paths.dir))?;
+    sync_directory()?;
 
     let space = Arc::new(Space::new(&paths, config.free_bytes_min));
     let (damage, damaged) = mpsc::channel(DAMAGED_MAX);
