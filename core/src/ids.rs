@@ -114,12 +114,25 @@ impl fmt::Display for At {
 }
 
 /// One partition of one topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct TopicPartition {
     /// The topic's identity (not its name).
     pub topic: TopicId,
     /// Index within the topic, from 0.
     pub partition: u32,
+}
+
+/// The derived order, without its call of `memcmp`: replication looks partitions up all the time.
+impl Ord for TopicPartition {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        (self.topic.0.as_u128(), self.partition).cmp(&(other.topic.0.as_u128(), other.partition))
+    }
+}
+
+impl PartialOrd for TopicPartition {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 impl fmt::Display for TopicPartition {

@@ -6,7 +6,7 @@
 //! bound to registrations), KIP-966 (strict minimum ISR).
 
 mod appends;
-mod company;
+
 mod confirm;
 mod epochs;
 mod expiry;
@@ -21,6 +21,7 @@ mod producers;
 mod replica;
 mod retention;
 mod roles;
+mod rounds;
 mod step;
 mod tail;
 #[cfg(test)]
@@ -59,8 +60,7 @@ const LAG_CHECK_MS: u64 = 500;
 const STALL_MS: u64 = 1_000;
 /// High watermarks of idle partitions are written this often.
 const PERSIST_MS: u64 = 1_000;
-/// Contact with a leader is shown this often.
-const SHOW_CONTACT_MS: u64 = 1_000;
+
 /// The longest time without a tick.
 const IDLE_MS: u64 = 60_000;
 
@@ -266,8 +266,6 @@ pub struct ReplicaView {
     pub log_end: Offset,
     /// On the leader: how far each other replica is proven to match.
     pub followers: BTreeMap<BrokerId, Option<Offset>>,
-    /// On a follower: when the leader last sent an item of this partition. That is rare if the partition is idle.
-    pub leader_seen: Option<Mono>,
 }
 
 /// All replicas of one broker.
@@ -289,8 +287,7 @@ pub struct Replicas {
     /// When this broker last appended published records, as their leader or as an in-sync follower.
     published_at: Option<Mono>,
     gathered: BTreeMap<TopicPartition, appends::Gathered>,
-    /// Partitions whose gathered records are to be placed once they are not busy.
-    flushed: BTreeSet<TopicPartition>,
+    rounds: rounds::Rounds,
     /// Wall clock when `now` was 0, ms since 1970, as of the last flush.
     wall: i64,
     writes: writes::Writes,
@@ -346,7 +343,7 @@ impl Replicas {
             keep_alive: keep_alive::KeepAlive::default(),
             published_at: None,
             gathered: BTreeMap::new(),
-            flushed: BTreeSet::new(),
+            rounds: rounds::Rounds::default(),
             wall: 0,
             writes: writes::Writes::default(),
             timers: timers::Timers::default(),
@@ -401,7 +398,8 @@ impl Replicas {
 
     /// Returns when the next [`Input::Tick`] is due.
     pub fn deadline(&self) -> Mono {
-        self.timers.first().unwrap_or(self.now + IDLE_MS)
+        let round = self.rounds.deadline(!self.gathered.is_empty());
+        self.timers.first().into_iter().chain(round).min().unwrap_or(self.now + IDLE_MS)
     }
 
     /// Returns what there is to see of one replica.
@@ -427,7 +425,7 @@ impl Replicas {
                 }
                 Timer::Lag => self.lag_due(at),
                 Timer::Ask(partition) => self.ask_due(at, partition),
-                Timer::Company => {}
+
                 Timer::Persist => self.persist_due(at),
             }
         }
@@ -442,8 +440,9 @@ impl Replicas {
     /// Draws the consequences of a step, each partition and link once.
     fn finish(&mut self) -> Vec<Action> {
         self.settle_touched();
-        self.place_flushed();
+        self.place_gathered();
         self.settle_touched();
+        self.wake_deferred();
         while let Some(id) = self.busy.pop_first() {
             self.pump(id);
         }

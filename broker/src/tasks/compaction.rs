@@ -317,7 +317,6 @@ mod tests {
             acked_end: high_watermark,
             log_end: high_watermark,
             followers: BTreeMap::new(),
-            leader_seen: None,
         }
     }
 

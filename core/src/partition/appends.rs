@@ -90,9 +90,12 @@ impl Replicas {
             self.out.rest.push(Action::Acked { ticket: append.ticket, result: Err(error) });
             return;
         }
+        let leading = self.replicas.get(&partition).and_then(Replica::leading);
+        let is_urgent = append.acks != Acks::All || leading.is_none_or(|leading| leading.isr.len() < 2);
+        self.rounds.arrived(append.batch.bytes().len(), is_urgent);
         let gathered = self.gathered.entry(partition).or_default();
         gathered.bytes += append.batch.bytes().len();
-        gathered.hasty |= append.acks != Acks::All;
+        gathered.hasty |= is_urgent;
         gathered.appends.push(append);
     }
 
@@ -114,19 +117,18 @@ impl Replicas {
     /// Takes note that the inbox is drained: what was gathered may be placed.
     pub(super) fn flush(&mut self, now_ms: i64) {
         self.wall = now_ms.checked_sub_unsigned(self.now).unwrap_or(now_ms);
-        self.flushed.extend(self.gathered.keys());
+        self.rounds.flushed();
     }
 
     /// Places what was gathered in partitions that are not busy, stages one write of it and wakes the links to the
     /// followers. To be called after whatever may end that a partition is busy.
-    pub(super) fn place_flushed(&mut self) {
+    pub(super) fn place_gathered(&mut self) {
+        if !self.rounds.is_open(self.now) {
+            return;
+        }
         let idle: Vec<_> =
-            self.flushed.iter().filter(|partition| !self.is_busy(**partition)).copied().collect();
+            self.gathered.keys().filter(|partition| !self.is_busy(**partition)).copied().collect();
         for partition in idle {
-            if self.awaits_company(partition) {
-                continue;
-            }
-            self.flushed.remove(&partition);
             let Some(gathered) = self.gathered.remove(&partition) else { continue };
             let now_ms = self.wall.saturating_add_unsigned(self.now);
             let log_end = |machine: &Self| machine.replicas.get(&partition).map(|replica| replica.log.end);
@@ -135,6 +137,9 @@ impl Replicas {
             self.touched.insert(partition);
             if log_end(self) != before {
                 self.note_appended(partition);
+                if !gathered.hasty {
+                    self.rounds.started(self.now);
+                }
             }
         }
     }
@@ -213,18 +218,6 @@ impl Replicas {
         }
         let under_way = |id| self.links.get(id).is_some_and(|link| link.carries(partition));
         replica.log.synced_end < replica.log.end || leading.isr.iter().any(under_way)
-    }
-
-    /// Returns whether what was gathered should wait for publishers who were just answered.
-    fn awaits_company(&mut self, partition: TopicPartition) -> bool {
-        let (Some(replica), Some(gathered)) =
-            (self.replicas.get_mut(&partition), self.gathered.get(&partition))
-        else {
-            return false;
-        };
-        let patient = !gathered.hasty && gathered.bytes < GATHER_BYTES_MAX;
-        let Some((_, leading)) = replica.led().filter(|_| patient) else { return false };
-        leading.company.is_awaited(gathered.appends.len(), self.now)
     }
 
     fn place(&mut self, partition: TopicPartition, group: Vec<Append>, now_ms: i64) {

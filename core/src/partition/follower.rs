@@ -74,19 +74,8 @@ impl Replicas {
             self.set_part(item.partition, Duty::Follower, Some(from));
             self.adopt(item.partition, item.leader_epoch);
         }
-        self.hear(item.partition);
-        self.follow(item, in_isr)
-    }
 
-    /// Notes contact with the leader; shown at most once a second.
-    fn hear(&mut self, partition: TopicPartition) {
-        let (now, pause) = (self.now, self.ms(super::SHOW_CONTACT_MS));
-        let Some(replica) = self.replicas.get_mut(&partition) else { return };
-        replica.leader_seen = Some(now);
-        if replica.leader_seen_shown.is_none_or(|shown| shown + pause <= now) {
-            replica.leader_seen_shown = Some(now);
-            self.seen.insert(partition);
-        }
+        self.follow(item, in_isr)
     }
 
     /// Appends what is new in an item of the present leader.

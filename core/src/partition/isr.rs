@@ -19,11 +19,8 @@ impl Replicas {
         let moved = high_watermark > log.high_watermark;
         log.high_watermark = high_watermark;
         let done = leading.answerable(log);
-        if !done.is_empty() && leading.isr.len() > 1 {
-            let waiting = self.gathered.get(&partition).map_or(0, |gathered| gathered.appends.len());
-            if let Some(until) = leading.company.answered(done.len(), waiting, self.now) {
-                self.timers.set(until, Timer::Company);
-            }
+        if leading.isr.len() > 1 {
+            self.rounds.acknowledged(done.len());
         }
         for (ticket, appended) in done {
             self.out.rest.push(Action::Acked { ticket, result: Ok(appended) });

@@ -1,6 +1,5 @@
 //! The leader's rules: what is committed, who is in sync, where a follower's log agrees.
 
-use super::company::Company;
 use super::log::Log;
 use super::tail::Tail;
 use super::{Acks, Action, AppendError, Appended};
@@ -30,7 +29,7 @@ pub(super) struct Leading {
     pub(super) tail: Tail,
     /// Waiting for the high watermark, in the order of the log.
     pub(super) waiting_all: VecDeque<Waiting>,
-    pub(super) company: Company,
+
     /// Waiting for the own disk, in the order of the log.
     pub(super) waiting_leader: VecDeque<Waiting>,
     /// Waiting for proof of leadership, in the order of asking.
@@ -204,7 +203,7 @@ impl Leading {
             asked: None,
             tail: Tail::default(),
             waiting_all: VecDeque::new(),
-            company: Company::default(),
+
             waiting_leader: VecDeque::new(),
             confirming: VecDeque::new(),
         }

@@ -23,6 +23,9 @@ pub(super) struct Pushes {
     pub(super) led: Turns,
     /// Partitions that may have something to send. Whatever gives a partition something to send must add it: no timer does.
     pub(super) queue: Turns,
+    /// Partitions whose only news is their high watermark. It travels with the next commit's records, if one is imminent: a request
+    /// of its own would keep them waiting.
+    deferred: BTreeSet<TopicPartition>,
     outstanding: Option<Outstanding>,
     /// Nothing is sent before; grows while the broker does not answer.
     ready_at: Mono,
@@ -64,6 +67,8 @@ struct Sent {
 /// What a partition has for a link.
 enum Next {
     Nothing,
+    /// Only a new high watermark, which can wait.
+    Later,
     /// More than fits into this request.
     NoRoom,
     Item(ReplicateItem),
@@ -89,6 +94,13 @@ impl Pushes {
         }
     }
 
+    /// Queues the deferred partitions, and returns whether there were any.
+    fn queue_deferred(&mut self) -> bool {
+        let any = !self.deferred.is_empty();
+        std::mem::take(&mut self.deferred).into_iter().for_each(|partition| self.queue.insert(partition));
+        any
+    }
+
     /// Takes the next partition to look at, and returns whether it may start a load.
     fn pop(&mut self, now: Mono) -> Option<(TopicPartition, bool)> {
         let mut loading = None;
@@ -102,6 +114,7 @@ impl Pushes {
         for turns in [&mut self.queue, &mut self.wait_urgent, &mut self.wait_throttled] {
             turns.remove(partition);
         }
+        self.deferred.remove(&partition);
         Some((partition, loading.is_some()))
     }
 }
@@ -118,6 +131,13 @@ impl Replicas {
         for id in leading.followers.keys() {
             self.links.entry(*id).or_default().queue.insert(partition);
             self.busy.insert(*id);
+        }
+    }
+
+    pub(super) fn wake_deferred(&mut self) {
+        if !self.rounds.is_imminent() {
+            self.busy
+                .extend(self.links.iter_mut().filter_map(|(id, link)| link.queue_deferred().then_some(*id)));
         }
     }
 
@@ -200,6 +220,9 @@ impl Replicas {
         {
             match self.next_item(partition, id, room, items.is_empty()) {
                 Next::Nothing => {}
+                Next::Later => {
+                    link.deferred.insert(partition);
+                }
                 Next::NoRoom => {
                     link.queue.insert_first(partition);
                     break;
@@ -207,6 +230,7 @@ impl Replicas {
                 Next::Item(item) => {
                     room = room.saturating_sub(batch_bytes(&item) + REPLICATE_ITEM_BYTES);
                     items.push(item);
+                    link.queue_deferred();
                 }
                 Next::Load(from) => self.load(partition, id, link, from, may_load),
             }
@@ -217,6 +241,7 @@ impl Replicas {
     /// Makes the next item of a partition for a follower. `room` may be passed by the first item of a request only.
     fn next_item(&mut self, partition: TopicPartition, id: BrokerId, room: usize, first: bool) -> Next {
         let (now, steady, heard_since) = (self.now, self.steady, self.heard_since());
+        let defers = first && self.rounds.is_imminent();
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else {
             return Next::Nothing;
         };
@@ -229,11 +254,11 @@ impl Replicas {
         if progress.hold_until > now || matches!(progress.load, Load::Asked(_)) {
             return Next::Nothing;
         }
-        let news = progress.next < log.end
-            || progress.matched.is_none_or(|matched| matched < log.end)
-            || progress.bounds != Some(Bounds { log_start: log.start, high_watermark: log.high_watermark });
-        if !news && !due {
-            return Next::Nothing;
+        let is_behind = progress.next < log.end || progress.matched.is_none_or(|matched| matched < log.end);
+        match progress.bounds.filter(|bounds| !is_behind && !due && bounds.log_start == log.start) {
+            Some(bounds) if bounds.high_watermark == log.high_watermark => return Next::Nothing,
+            Some(_) if defers => return Next::Later,
+            Some(_) | None => {}
         }
         if !first && room < REPLICATE_ITEM_BYTES {
             return Next::NoRoom;

@@ -3,17 +3,12 @@
 use super::leader::Leading;
 use super::log::Log;
 use super::{ReplicaView, Role};
-use crate::Mono;
 
 /// One replica held by this broker.
 #[derive(Debug, Default)]
 pub(super) struct Replica {
     pub(super) log: Log,
     pub(super) part: Duty,
-    /// When the leader was last heard.
-    pub(super) leader_seen: Option<Mono>,
-    /// The same, as last shown: contact alone is not worth showing at every message.
-    pub(super) leader_seen_shown: Option<Mono>,
     /// A broken invariant was reported in this leader epoch.
     pub(super) alarmed: bool,
 }
@@ -62,7 +57,6 @@ impl Replica {
             acked_end: followers.map_or(high_watermark, |leading| high_watermark.max(leading.epoch_start)),
             log_end: self.log.end,
             followers: followers.into_iter().flat_map(|leading| leading.matches()).collect(),
-            leader_seen: self.leader_seen,
         }
     }
 }

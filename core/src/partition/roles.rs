@@ -84,7 +84,7 @@ impl Replicas {
         self.set_part(partition, Duty::Follower, Some(self.config.me));
         self.adopt(partition, entry.leader_epoch);
         let Some(replica) = self.replicas.get_mut(&partition) else { return };
-        replica.leader_seen = None;
+
         replica.part = Duty::Leader(Box::new(Leading::new(&replica.log, entry, min_isr)));
         self.learn(partition, entry, min_isr, image);
     }

@@ -37,8 +37,8 @@ pub enum Input {
         /// The records.
         batch: Batch,
     },
-    /// The inbox is drained: place, write and push what was appended. A partition whose last batch is still on its way to
-    /// an in-sync follower keeps gathering until it is answered.
+    /// The inbox is drained: place, write and push what was appended. Records may keep gathering while an earlier commit is in
+    /// flight.
     Flush {
         /// Wall clock, ms since 1970, for the records' timestamps.
         now_ms: i64,

@@ -6,5 +6,6 @@ mod catch_up;
 mod idle;
 mod producers;
 mod random;
+mod rounds;
 mod scenarios;
 mod world;

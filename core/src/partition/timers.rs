@@ -19,8 +19,6 @@ pub(super) enum Timer {
     Lag,
     /// A wish for other in-sync replicas is to be repeated.
     Ask(TopicPartition),
-    /// Publishers who were waited for did not come.
-    Company,
     /// High watermarks that moved are to be written.
     Persist,
 }
