@@ -126,9 +126,9 @@ slow-readers: ## Check a broker's memory with 4,000 slow readers of each kind
 	cargo build --workspace --bins --tests
 	cargo test --workspace --test process four_thousand_slow_readers -- --ignored --nocapture
 
-storage-scale: setup ## Check startup, memory, deletion and retention with 10 GB and 3,000 partitions (GIGABYTES=n, PUBSUB_PROGRAM=FILE)
+storage-scale: setup ## Check startup, memory, deletion, retention, sizing and migration with much data (ARGS=checks, GIGABYTES=n, PUBSUB_PROGRAM=FILE)
 	$(if $(PUBSUB_PROGRAM),,cargo build --release -p pubsub-cli)
-	@PUBSUB_PROGRAM=$(or $(PUBSUB_PROGRAM),$(CARGO_TARGET_DIR)/release/pubsub) scripts/storage-scale.py
+	@PUBSUB_PROGRAM=$(or $(PUBSUB_PROGRAM),$(CARGO_TARGET_DIR)/release/pubsub) scripts/storage-scale.py $(ARGS)
 
 readers: setup ## Measure what many waiting readers cost publishers, release build (READERS=200, SECONDS_EACH=60)
 	@scripts/readers.sh

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Check one broker with much data: what a start and a deletion read, its memory, and its disk use under retention.
+"""Check one broker with much data: startup, deletion, memory, retention, the sizing formula, and migration on a nearly full volume.
 
-Needs Linux, and GIGABYTES (10) of free space in TMPDIR. PUBSUB_PROGRAM names the program; the broker listens on PORT_BASE (28300).
+Needs Linux, and GIGABYTES (10) of free space in TMPDIR. The migration needs root, to mount a volume. PUBSUB_PROGRAM names the
+program; the broker listens on PORT_BASE (28300). Arguments select checks by name.
 """
 
 from __future__ import annotations
@@ -9,6 +10,9 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
+import sqlite3
+
 import subprocess
 import sys
 import tempfile
@@ -44,11 +48,11 @@ def call(method: str, path: str, body: bytes | None = None) -> bytes:
 
 
 @contextlib.contextmanager
-def broker(data: Path) -> Iterator[int]:
+def broker(data: Path, program: str = PROGRAM) -> Iterator[int]:
     """Run a broker, and kill it at the end, so that the next start has to recover."""
     environment = {"BROKER_ID": 1, "VOTERS": 1, "DISCOVERY_URL": "", "PUBSUB_DATA_DIR": data, "PUBSUB_LOG": "warn"}
-    environment |= {"BROKER_HTTP_PORT": PORT, "ELECTION_PORT": PORT + 1}
-    process = subprocess.Popen([PROGRAM, "run-broker"], env={name: str(value) for name, value in environment.items()})
+    environment |= {"BROKER_HTTP_PORT": PORT, "ELECTION_PORT": PORT + 1, "PUBSUB_MIN_FREE_BYTES": 50 * MB}
+    process = subprocess.Popen([program, "run-broker"], env={name: str(value) for name, value in environment.items()})
     try:
         wait_until(lambda: call("GET", "/readyz"))
         yield process.pid
@@ -77,6 +81,12 @@ def spread(topic: str, seconds: float) -> None:
         records = [{"key": str(sent + index), "value": "x" * 1_000} for index in range(500)]
         call("POST", f"/topics/{topic}/publish", json.dumps({"records": records}).encode())
         sent += len(records)
+
+
+def fill(topic: str, records: int, value_bytes: int) -> None:
+    """Publish one request of records without keys."""
+    values = [{"value": "x" * (value_bytes - 2)}] * records
+    call("POST", f"/topics/{topic}/publish", json.dumps({"records": values}).encode())
 
 
 def check(name: str, value: float, limit: float) -> bool:
@@ -123,11 +133,72 @@ def retention(data: Path) -> list[bool]:
         ]
 
 
+def sizing(data: Path) -> list[bool]:
+    """Compare the size of segments with the formula of docs/operations/production.md."""
+    results = []
+    for batch, value_bytes in [(1, 100), (1, 1_000), (100, 100), (100, 1_000), (1, 8_200), (1, 20_000)]:
+        directory = data / f"{batch}-{value_bytes}"
+        with broker(directory), contextlib.closing(sqlite3.connect(directory / "pubsub.sqlite")) as catalog:
+            wait_until(lambda: call("POST", "/admin/topics?name=sized&rf=1&partitions=1000"))
+            keys = 1 if batch > 1 else min(200, 200_000 // value_bytes)
+            records = [{"key": f"{key:04}", "value": "x" * (value_bytes - 2)} for key in range(keys)] * batch
+            body, moved = json.dumps({"records": records}).encode(), 0
+            while not moved:
+                call("POST", "/topics/sized/publish", body)
+                (moved,) = catalog.execute("SELECT count(*) FROM extent").fetchone()
+            empty = "SELECT min((SELECT count(*) FROM head_0), (SELECT count(*) FROM head_1)) = 0"
+            wait_until(lambda empty=empty: catalog.execute(empty).fetchone()[0])
+            (stored,) = catalog.execute("SELECT sum(end_offset - start_offset) FROM extent").fetchone()
+            ratio = disk_bytes(directory / "segments") / (stored * (4 + value_bytes + 21 + 110 / batch))
+        limit = 2 if 2_000 < batch * value_bytes < 32_000 else 1.15
+        results.append(check(f"batches of {batch} x {value_bytes} B: disk use / formula", ratio, limit))
+    return results
+
+
+@contextlib.contextmanager
+def mounted(data: Path, size: int) -> Iterator[Path]:
+    image, volume = data / "image", data / "volume"
+    volume.mkdir()
+    with image.open("wb") as file:
+        file.truncate(size)
+    subprocess.run(["mkfs.ext4", "-q", "-m", "0", image], check=True)
+    subprocess.run(["mount", "-o", "loop", image, volume], check=True)
+    try:
+        yield volume
+    finally:
+        subprocess.run(["umount", volume], check=True)
+
+
+def migration(data: Path) -> list[bool]:
+    """Fill a volume to 90 % with the last release, and let this one migrate it while records arrive."""
+    released = subprocess.check_output([Path(__file__).with_name("released.sh")], text=True).strip()
+    with mounted(data, 1_000 * MB) as volume:
+        published = 0
+        with broker(volume, released):
+            wait_until(lambda: call("POST", "/admin/topics?name=old&rf=1&partitions=10"))
+            while (usage := shutil.disk_usage(volume)).free > usage.total / 10:
+                fill("old", 100, 10_000)
+                published += 100
+        with broker(volume):
+            began, old_file = time.monotonic(), volume / "segments/00000000.sqlite"
+            while old_file.exists() and time.monotonic() - began < 600:
+                fill("old", 1, 100)
+                published += 1
+                time.sleep(0.1)
+            seconds = time.monotonic() - began
+        inspect = [PROGRAM, "inspect", "--data", str(volume)]
+        subprocess.run([*inspect, "--verify"], check=True)
+        listed = json.loads(subprocess.check_output([*inspect, "--topic", "old", "-o", "json"]))
+        missing = abs(published - sum(replica["records"] for replica in listed))
+        return [check("migration of a 90 % full volume, s", seconds, 599), check(f"missing of {published} records", missing, 0)]
+
+
 def main() -> int:
     results = []
-    for measure in (large_volume, retention):
+    measures = {measure.__name__: measure for measure in (large_volume, retention, sizing, migration)}
+    for name in sys.argv[1:] or measures:
         with tempfile.TemporaryDirectory() as data:
-            results += measure(Path(data))
+            results += measures[name](Path(data))
     return int(not all(results))
 
 
