@@ -54,7 +54,9 @@ use tower_http::cors::{AllowOrigin, Any, CorsLayer};
 
 /// The client API as it is served: what is asked for most, publishing, finds its way before the router and the layers around it.
 #[derive(Clone)]
-pub(crate) struct Api {
+pub(crate) struct Api(Arc<Routers>);
+
+struct Routers {
     publishing: Option<(App, Stamp)>,
     routes: Router,
     probes: Router,
@@ -72,16 +74,19 @@ impl tower::Service<http::Request<Incoming>> for Api {
     fn call(&mut self, request: http::Request<Incoming>) -> Self::Future {
         let mut request = request.map(Body::new);
         dots::unescape(request.uri_mut());
-        let publishes = self.publishing.as_ref().and_then(|way| Some((way.clone(), published_to(&request)?)));
-        let Some(((app, stamp), topic)) = publishes else {
-            return Box::pin(self.routes.clone().oneshot(request));
+        let Some(topic) = self.0.publishing.as_ref().and_then(|_| published_to(&request)) else {
+            return Box::pin(self.0.routes.clone().oneshot(request));
         };
+        let api = Arc::clone(&self.0);
         Box::pin(async move {
+            let (app, stamp) = api.publishing.as_ref().expect("checked above");
             let publish = async |request| {
                 let answer =
                     publish::publish(State(app.clone()), Segments(topic), Call::of(request, &app.memory));
-                let answer = AssertUnwindSafe(async { answer.await.into_response() }).catch_unwind().await;
-                answer.unwrap_or_else(error::panicked)
+                AssertUnwindSafe(answer)
+                    .catch_unwind()
+                    .await
+                    .map_or_else(error::panicked, IntoResponse::into_response)
             };
             Ok(stamp.answer(request, Some(PUBLISH), publish).await)
         })
@@ -91,12 +96,12 @@ impl tower::Service<http::Request<Incoming>> for Api {
 impl Api {
     /// Returns what is served to scrapers and probes where clients must say who they are.
     pub(crate) fn probes(&self) -> Router {
-        self.probes.clone()
+        self.0.probes.clone()
     }
 
     /// Returns what answers requests that other brokers pass on.
     pub(crate) fn passed_on(&self) -> PassedOn {
-        let routes = self.routes.clone();
+        let routes = self.0.routes.clone();
         Arc::new(move |from, head, body| Box::pin(answer_broker(routes.clone(), from, head, body)))
     }
 }
@@ -138,7 +143,7 @@ pub(crate) fn api(service: Service, origins: Origins) -> Api {
     // The probe port exists for scrapers that have no token.
     let scraper = Extension(Context::new(Principal::System, "probe", None));
     let probes = probes().with_state(app).layer(scraper).fallback(error::no_route);
-    Api { publishing, routes: wrap(routes, stamp, origins), probes }
+    Api(Arc::new(Routers { publishing, routes: wrap(routes, stamp, origins), probes }))
 }
 
 fn probes() -> Router<App> {
@@ -332,7 +337,7 @@ impl Stamp {
     ) -> Response {
         let started = Instant::now();
         let given = request.headers().get(REQUEST_ID_HEADER).filter(|id| is_request_id(id)).cloned();
-        let id = given.unwrap_or_else(|| self.ids.make());
+        let mut id = given.unwrap_or_else(|| self.ids.make());
         request.headers_mut().insert(HeaderName::from_static(REQUEST_ID_HEADER), id.clone());
         let method = request.method().clone();
         let cx = self.context(&request, &id);
@@ -353,6 +358,8 @@ impl Stamp {
             let status = response.status().as_u16();
             tracing::debug!(request_id = ?id, %method, route, status, "request was not served");
         }
+        // Keeps HTTP/2 from indexing a value that never repeats, which would evict those that do.
+        id.set_sensitive(true);
         let headers = response.headers_mut();
         headers.insert(HeaderName::from_static(REQUEST_ID_HEADER), id);
         // The broker may have joined its cluster while the request waited.

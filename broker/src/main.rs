@@ -2,8 +2,7 @@
 
 use std::process::ExitCode;
 
-/// The allocator of musl lets one thread in at a time.
-#[cfg(target_env = "musl")]
+/// Brokers handle small requests faster with it than with the allocators of glibc and musl.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

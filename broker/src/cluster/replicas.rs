@@ -91,15 +91,16 @@ impl ReplicasHandle {
     ) -> Result<impl Future<Output = AppendResult> + Send + use<>, AppendError> {
         let deadline = Instant::now() + timeout;
         let weight = u32::try_from(batch.bytes().len()).expect("batches are bounded by limits");
-        let permit = tokio::time::timeout_at(deadline, self.bytes.clone().acquire_many_owned(weight)).await;
-        let permit = permit.map_err(|_| AppendError::Overloaded)?.expect("the semaphore is never closed");
+        let (permit, slot) =
+            match (self.bytes.clone().try_acquire_many_owned(weight), self.inbox.try_reserve()) {
+                (Ok(permit), Ok(slot)) => (permit, slot),
+                partial => {
+                    drop(partial);
+                    Box::pin(self.await_capacity(weight, deadline)).await?
+                }
+            };
         let (reply, outcome) = oneshot::channel();
-        let item = ToReplicas::Append { partition, batch, acks, only_if, permit, reply };
-        match tokio::time::timeout_at(deadline, self.inbox.send(item)).await {
-            Err(_) => return Err(AppendError::Overloaded),
-            Ok(Err(_)) => return Err(AppendError::NotLeader { leader: None }),
-            Ok(Ok(())) => {}
-        }
+        slot.send(ToReplicas::Append { partition, batch, acks, only_if, permit, reply });
         Ok(async move {
             match tokio::time::timeout_at(deadline, outcome).await {
                 Err(_) => Err(AppendError::TimedOut),
@@ -107,6 +108,19 @@ impl ReplicasHandle {
                 Ok(Ok(outcome)) => outcome,
             }
         })
+    }
+
+    async fn await_capacity(
+        &self,
+        bytes: u32,
+        deadline: Instant,
+    ) -> Result<(OwnedSemaphorePermit, mpsc::Permit<'_, ToReplicas>), AppendError> {
+        let both = async {
+            let permit =
+                self.bytes.clone().acquire_many_owned(bytes).await.expect("the semaphore is never closed");
+            Ok((permit, self.inbox.reserve().await.map_err(|_| AppendError::NotLeader { leader: None })?))
+        };
+        tokio::time::timeout_at(deadline, both).await.unwrap_or(Err(AppendError::Overloaded))
     }
 
     /// As [`ReplicasHandle::hand_over`], and waits.
@@ -201,7 +215,11 @@ impl Views {
             return;
         };
         if let Some(known) = self.read().get(&partition) {
-            known.send_replace(view);
+            // Most replicas have no reader, and notifying nobody takes eight locks. A new reader sees the value anyway.
+            known.send_if_modified(|shown| {
+                *shown = view;
+                known.receiver_count() > 0
+            });
             return;
         }
         let (sender, _) = watch::channel(view);

@@ -112,12 +112,13 @@ pub(crate) async fn publish(
     let at = Publish { app: &app, topic: &topic, wanted, deadline, producer, cx: &bytes.cx };
     at.allow_kafka_form(&body).await?;
     if let Some(delay_ms) = wanted.delay_ms {
-        return at.later(body, delay_ms).await;
+        return Box::pin(at.later(body, delay_ms)).await;
     }
+    // The boxes keep this future small: it is copied several times for each request.
     match body {
         Body::One(record) => at.one(record).await,
-        Body::Many(records) => at.many(records).await,
-        Body::Lines(lines) => at.lines(lines).await,
+        Body::Many(records) => Box::pin(at.many(records)).await,
+        Body::Lines(lines) => Box::pin(at.lines(lines)).await,
         // Kept as it came, if that is smaller and every broker can read it.
         Body::Batch { sent, plain }
             if sent.bytes().len() < plain.bytes().len() && app.reaches(COMPRESSION_LEVEL) =>

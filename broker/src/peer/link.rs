@@ -320,7 +320,10 @@ async fn converse(
                 if count == 0 {
                     return;
                 }
-                tokio::task::yield_now().await;
+                // Only one replication request is in flight, so no other one can join it.
+                if arrived[0].kind != Kind::Replicate {
+                    tokio::task::yield_now().await;
+                }
             }
             written = write(&mut writer, &mut out), if unsent || !out.is_empty() => {
                 let Ok(held) = written else { return };

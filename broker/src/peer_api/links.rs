@@ -109,7 +109,9 @@ impl Accepted {
                 biased;
                 Some(done) = at_work.next(), if !at_work.is_empty() => {
                     // Records that were committed together are answered together.
-                    tokio::task::yield_now().await;
+                    if !at_work.is_empty() {
+                        tokio::task::yield_now().await;
+                    }
                     let mut done: Option<anyhow::Result<Answer>> = Some(done);
                     while let Some(answer) = done {
                         let (Frame { number, kind, body }, length) = answer?;

@@ -97,7 +97,7 @@ impl Append<'_> {
                     let refused = append_error(&AppendError::NotLeader { leader: Some(leader) }, partition);
                     refused.leader(Some(leader), self.service.api_base(leader))
                 }
-                Some(leader) => match self.append_there(leader, tp, &batch).await {
+                Some(leader) => match Box::pin(self.append_there(leader, tp, &batch)).await {
                     Ok(appended) => return Ok(appended),
                     Err(refused) => refused,
                 },
@@ -122,7 +122,7 @@ impl Append<'_> {
                 return Err(refused);
             }
             let newer = Instant::now() + RETRY_PAUSE;
-            self.service.image_where(newer, |found| found.at > image.at).await;
+            Box::pin(self.service.image_where(newer, |found| found.at > image.at)).await;
             if let Some(image) =
                 self.service.broker.image().filter(|found| !found.topics.contains_key(&tp.topic))
             {

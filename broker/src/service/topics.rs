@@ -89,7 +89,7 @@ impl Service {
         if let Some(image) = self.broker.image() {
             return Ok(image);
         }
-        let found = self.image_where(Instant::now() + IMAGE_WAIT, |_| true).await;
+        let found = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, |_| true)).await;
         found.ok_or_else(not_joined)
     }
 
@@ -119,7 +119,7 @@ impl Service {
     pub(crate) async fn topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         if let Routing::Forwarded(Some(id)) = cx.routing {
             // Grants were checked for the name, and any client can claim to forward.
-            let topic = self.topic_by_id(id).await.ok().filter(|topic| topic.name.as_str() == name);
+            let topic = Box::pin(self.topic_by_id(id)).await.ok().filter(|topic| topic.name.as_str() == name);
             return topic.ok_or_else(|| {
                 unavailable(format!(
                     "topic {name} was deleted or recreated, and the change has not reached every broker yet; \
@@ -131,7 +131,7 @@ impl Service {
         let image = self.image().await?;
         match Topic::named(&image, &name) {
             Some(topic) => Ok(topic),
-            None => self.topic_elsewhere(name, cx.is_forwarded()).await,
+            None => Box::pin(self.topic_elsewhere(name, cx.is_forwarded())).await,
         }
     }
 

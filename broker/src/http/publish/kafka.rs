@@ -26,7 +26,7 @@ impl Publish<'_> {
             let msg = "a delayed record cannot have a kafka field: remove the kafka field, or the delay";
             return Err(ServiceError::field("value_error", &["body", "kafka"], msg));
         }
-        if self.app.await_level(KAFKA_LEVEL, self.deadline).await {
+        if Box::pin(self.app.await_level(KAFKA_LEVEL, self.deadline)).await {
             return Ok(());
         }
         Err(unavailable(format!(
