@@ -98,6 +98,14 @@ pub struct Args {
     /// rewritten once half of it is deleted, after a day, or when the disk is full.
     #[arg(long, env = "PUBSUB_VACUUM")]
     vacuum: bool,
+    /// Delete a group and its offsets after this long without members, workers or commits, e.g. "30d". Groups with stored settings
+    /// are kept. Use the same value on every broker [default: groups never expire].
+    #[arg(long, env = "PUBSUB_GROUP_EXPIRY", value_name = "DURATION", value_parser = duration_ms)]
+    group_expiry: Option<u64>,
+    /// Export per-partition metrics for at most this many of the broker's replicas. Those of under-replicated partitions come first
+    /// [default: all].
+    #[arg(long, env = "PUBSUB_METRICS_MAX_PARTITIONS", value_name = "COUNT")]
+    metrics_max_partitions: Option<usize>,
     /// Secret shared by all brokers and the discovery service, at least 16 bytes. Without a secret, the peer listener can bind
     /// only to a loopback address.
     #[arg(long, env = "PUBSUB_CLUSTER_SECRET", hide_env_values = true)]
@@ -190,6 +198,10 @@ pub struct Config {
     pub free_bytes_min: Option<u64>,
     /// Rewrite every segment that holds deleted records.
     pub vacuum: bool,
+    /// How long a group may be unused before it is deleted.
+    pub group_expiry_ms: Option<u64>,
+    /// How many replicas have metrics of their own.
+    pub metrics_partitions_max: usize,
     /// Signs requests between brokers.
     pub secret: Option<PeerSecret>,
     /// Where the certificate for clients is.
@@ -269,6 +281,8 @@ impl Args {
             storage_keys_old,
             free_bytes_min: self.min_free_bytes,
             vacuum: self.vacuum,
+            group_expiry_ms: self.group_expiry,
+            metrics_partitions_max: self.metrics_max_partitions.unwrap_or(usize::MAX),
             secret,
             tls_dir: self.tls_dir.filter(|directory| !directory.as_os_str().is_empty()),
             tls_only: self.tls_only,
@@ -284,6 +298,10 @@ impl Args {
             cors_origins: cors_origins.collect(),
         })
     }
+}
+
+fn duration_ms(text: &str) -> Result<u64, &'static str> {
+    pubsub_core::amount::milliseconds(text).ok_or("use a duration above zero with a unit, such as 12h or 30d")
 }
 
 impl Config {

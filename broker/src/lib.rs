@@ -200,7 +200,7 @@ impl Shared {
             names,
             secret,
             tls,
-            metrics: Arc::new(metrics::Metrics::new()),
+            metrics: Arc::new(metrics::Metrics::new(config.metrics_partitions_max)),
             fatal: CancellationToken::new(),
         }
     }
@@ -362,8 +362,14 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let (replicas_task, replicas) = shared.replicas(&control, &opened.store, opened.replicas);
     let (me, questions) = (shared.me, shared.links(&control));
 
-    let (groups_task, groups, graves) =
-        groups::task(me, control.clone(), replicas.clone(), opened.store.clone(), questions.clone());
+    let (groups_task, groups, graves) = groups::task(
+        me,
+        control.clone(),
+        replicas.clone(),
+        opened.store.clone(),
+        questions.clone(),
+        config.group_expiry_ms,
+    );
     let ends = Ends::new(me, control.images.clone(), replicas.clone(), questions.clone());
     let discovery = discovery::DiscoveryHandle::new(shared.endpoints.clone(), control.inbox.clone());
     let stopping = CancellationToken::new();
@@ -391,6 +397,9 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             gate: gate::Gate::default(),
         }),
     };
+    if config.group_expiry_ms.is_some() {
+        broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
+    }
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));
     let api = listeners.api(&service, config.cors_origins);
     let kafka = Kafka::new(service.clone());

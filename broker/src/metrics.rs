@@ -59,6 +59,8 @@ pub(crate) struct CauseLabel {
 /// What a broker counts as it goes; what can be read from its state is added when metrics are asked for.
 pub(crate) struct Metrics {
     registry: Registry,
+    /// How many replicas have series of their own.
+    pub(crate) partitions_max: usize,
     publishes: Family<OutcomeLabel, Counter>,
     pub(crate) records_published: Counter,
     pub(crate) records_read: Counter,
@@ -102,10 +104,11 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(partitions_max: usize) -> Self {
         let seconds = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
         let mut metrics = Self {
             registry: Registry::default(),
+            partitions_max,
             publishes: Family::default(),
             records_published: Counter::default(),
             records_read: Counter::default(),

@@ -146,6 +146,20 @@ impl GroupRequest {
         }
     }
 
+    /// Returns the group that this request uses. Looking at a group does not use it.
+    fn used_group(&self) -> Option<&GroupId> {
+        match self {
+            Self::Join { reader, .. } | Self::Commit { reader, .. } => reader.group(),
+            Self::Import { progress, .. } => progress.group_id.as_ref(),
+            Self::Work(request) => Some(&request.group),
+            Self::Leave { group, .. }
+            | Self::Delete { group }
+            | Self::Reset { group, .. }
+            | Self::Configure { group, .. } => Some(group),
+            Self::Describe { .. } | Self::List => None,
+        }
+    }
+
     /// Notes that it is sent after an earlier try.
     pub fn sent_again(&mut self) {
         if let Self::Commit { again, .. } = self {

@@ -206,7 +206,7 @@ impl Broker {
             false if self.inner.store.storage_full() => Err(AppendError::StorageFull),
             false => self.inner.replicas.hand_over(partition, batch, acks, only_if, timeout).await,
         };
-        let (replicas, metrics) = (self.inner.replicas.clone(), self.inner.metrics.clone());
+        let inner = Arc::clone(&self.inner);
         async move {
             let result = match handed {
                 Ok(outcome) => outcome.await,
@@ -216,7 +216,7 @@ impl Broker {
             let result = match result {
                 // A leader that was replaced and does not know it lacks what its successor took.
                 Err(AppendError::OutOfOrder { .. })
-                    if !replicas.confirm(partition, leader_epoch, PROOF).await =>
+                    if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
                 {
                     Err(AppendError::NotLeader { leader: None })
                 }
@@ -237,7 +237,7 @@ impl Broker {
                     | AppendError::TooManyDelayed,
                 ) => "refused",
             };
-            metrics.publish(outcome, records, begun.elapsed().as_secs_f64());
+            inner.metrics.publish(outcome, records, begun.elapsed().as_secs_f64());
             result
         }
     }
@@ -396,6 +396,36 @@ impl Broker {
         self.inner.metrics.text()
     }
 
+    fn observe_replicas(&self, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
+        let (metrics, signed) =
+            (&self.inner.metrics, |number: u64| i64::try_from(number).unwrap_or(i64::MAX));
+        let (mut below, mut replicas) = (0, Vec::new());
+        for (at, view) in views {
+            let Some(topic) = image.topics.get(&at.topic) else { continue };
+            let entry = image.partition(*at);
+            // An ISR at its minimum keeps a member that is gone, and writes wait for it.
+            let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
+            let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
+            let led = in_sync.filter(|_| view.role == Role::Leader);
+            below +=
+                i64::from(led.is_some_and(|(entry, in_sync)| in_sync < entry.floor(&topic.config) as usize));
+            replicas.push((is_healthy, &topic.name, at.partition, view, led.map(|(_, in_sync)| in_sync)));
+        }
+        metrics.partitions_below_min_isr.set(below);
+        for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
+            family.clear();
+        }
+        replicas.sort_unstable_by_key(|(is_healthy, topic, partition, ..)| (*is_healthy, *topic, *partition));
+        for (_, topic, partition, view, in_sync) in replicas.into_iter().take(metrics.partitions_max) {
+            let label = PartitionLabel { topic: topic.to_string(), partition };
+            metrics.high_watermark.get_or_create(&label).set(signed(view.high_watermark));
+            metrics.log_end.get_or_create(&label).set(signed(view.log_end));
+            if let Some(in_sync) = in_sync {
+                metrics.isr_size.get_or_create(&label).set(signed(in_sync as u64));
+            }
+        }
+    }
+
     /// Sets the gauges that are read from state.
     fn observe(&self) {
         let (metrics, status) = (&self.inner.metrics, self.status());
@@ -409,24 +439,7 @@ impl Broker {
         let views = self.inner.replicas.views();
         metrics.partitions_held.set(count(views.len()));
         let Some(image) = self.image() else { return };
-        let mut below = 0;
-        for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
-            family.clear();
-        }
-        for (at, view) in &views {
-            let Some(topic) = image.topics.get(&at.topic) else { continue };
-            let label = PartitionLabel { topic: topic.name.to_string(), partition: at.partition };
-            metrics.high_watermark.get_or_create(&label).set(signed(view.high_watermark));
-            metrics.log_end.get_or_create(&label).set(signed(view.log_end));
-            let entry = usize::try_from(at.partition).ok().and_then(|no| topic.partitions.get(no));
-            if let (Role::Leader, Some(entry)) = (view.role, entry) {
-                // An ISR at its minimum keeps a member that is gone, and writes wait for it.
-                let in_sync = image.count_alive(&entry.isr);
-                metrics.isr_size.get_or_create(&label).set(count(in_sync));
-                below += i64::from(in_sync < entry.floor(&topic.config) as usize);
-            }
-        }
-        metrics.partitions_below_min_isr.set(below);
+        self.observe_replicas(&image, &views);
         let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
         metrics
             .partitions_without_leader

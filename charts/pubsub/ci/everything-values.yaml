@@ -14,6 +14,8 @@ broker:
   log: pubsub_broker=debug,info
   minFreeBytes: 1073741824
   vacuum: true
+  groupExpiry: 30d
+  metricsMaxPartitions: 0
   corsOrigins: ["https://a.example", "https://b.example"]
   service:
     type: LoadBalancer

@@ -7,6 +7,7 @@
 //! holds; the machine then asks to be replaced by one that reads the log again.
 
 mod compaction;
+mod expiry;
 mod places;
 mod requests;
 mod work;
@@ -23,6 +24,7 @@ use crate::ids::{GroupId, Offset, TopicId};
 use crate::limits::{GROUP_PARTITIONS, GROUP_SESSION_MS, INBOX_MAX};
 use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
+pub use expiry::EXPIRY_LEVEL;
 pub use places::{Places, Standing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -101,6 +103,8 @@ pub enum Action {
     Look(Look),
     /// Copy a record to the topic of those that were given up; then give [`Input::Buried`].
     Bury(Hopeless),
+    /// An abandoned group was deleted; for the audit log.
+    Expired(GroupId),
     /// The answer to a request.
     Reply {
         /// As given.
@@ -134,6 +138,8 @@ struct Round {
     replies: Vec<Waiting>,
     /// Records to be set aside, once it is certain that they are marked so: nobody gets them again.
     hopeless: Vec<Hopeless>,
+    /// Abandoned groups that its records delete.
+    expired: Vec<GroupId>,
     /// Whether it is an append, and no mere proof.
     appends: bool,
 }
@@ -147,6 +153,7 @@ pub struct Groups {
     groups: BTreeMap<GroupId, Membership>,
     positions: Positions,
     work: Work,
+    expiry: expiry::Expiry,
     /// Records that are not understood, as they are: a later version wrote them, and will want them back.
     foreign: BTreeMap<Vec<u8>, Vec<u8>>,
     log: LogSize,
@@ -220,6 +227,10 @@ impl Groups {
                 }
                 Err(_) => false,
             },
+            Some(Key::IdleTime(group)) => {
+                let idle_ms = value.map(serde_json::from_slice).transpose();
+                idle_ms.map(|idle_ms| self.expiry.replay(group, idle_ms)).is_ok()
+            }
             None => key.is_empty(),
         };
         if let (false, Some(value)) = (understood, value) {
@@ -264,6 +275,9 @@ impl Groups {
     /// Takes one input and returns what must be done, in order.
     pub fn step(&mut self, now: Mono, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
+        if let Input::Request { request, .. } = &input {
+            self.next.records.extend(request.used_group().and_then(|group| self.expiry.note_use(group)));
+        }
         match input {
             Input::Request { ticket, .. } if self.next.replies.len() >= INBOX_MAX => {
                 actions.push(Action::Reply { ticket, result: Err(GroupError::Unavailable) });
@@ -285,7 +299,10 @@ impl Groups {
                 self.buried(now, &hopeless, burial);
                 self.serve(now, &(hopeless.group, hopeless.place.topic), &mut actions);
             }
-            Input::Tick => self.serve_all(now, &mut actions),
+            Input::Tick => {
+                self.serve_all(now, &mut actions);
+                self.expire_groups(now);
+            }
             Input::Request { ticket, request } => {
                 self.sweep(now);
                 let before = self.next.records.len();
@@ -334,6 +351,7 @@ impl Groups {
         if sure {
             actions.extend(round.replies.into_iter().map(|waiting| waiting.answer(Ok(()))));
             actions.extend(round.hopeless.into_iter().map(Action::Bury));
+            actions.extend(round.expired.into_iter().map(Action::Expired));
             actions.extend(snapshot_at.map(|to| Action::Trim { to }));
             return;
         }

@@ -4,7 +4,7 @@
 //! `c/<consumer>/…` one of a consumer without a group, and `a/…` one of nobody in particular; `epochs` holds the highest
 //! epoch that any group had, `deliveries` the highest number of any receipt, and `barrier` nothing.
 //! `q/<group>/<topic id>/<partition>` holds what changed of the records that
-//! workers take one by one, and `s/<group>/<topic id>` how they do. A record without a value
+//! workers take one by one, and `s/<group>/<topic id>` how they do. `i/<group>` holds how long a group has been idle. A record without a value
 //! takes its key back. Members' sessions are not in it: a coordinator that takes over gives everybody a fresh one.
 
 use super::Reader;
@@ -43,6 +43,7 @@ pub(super) enum Key {
     /// Records that are taken one by one.
     Queue(GroupId, TopicId, u32),
     Settings(GroupId, TopicId),
+    IdleTime(GroupId),
     /// The highest epoch of any group so far.
     Epochs,
     /// The highest delivery number of any receipt so far.
@@ -72,6 +73,9 @@ impl Key {
         let (kind, rest) = text.split_once('/')?;
         if kind == "g" {
             return GroupId::try_from(rest).ok().map(Self::Group);
+        }
+        if kind == "i" {
+            return GroupId::try_from(rest).ok().map(Self::IdleTime);
         }
         // Names may contain slashes, what follows them can't.
         if kind == "s" {
@@ -127,6 +131,11 @@ pub(super) fn of_settings((group, topic): (&GroupId, TopicId), settings: Option<
     (key.into_bytes(), settings.map(|settings| serde_json::to_vec(settings).expect("plain data")))
 }
 
+/// Returns the record of a group's idle time in milliseconds, or the one that resets it.
+pub(super) fn of_idle_time(group: &GroupId, idle_ms: Option<u64>) -> Record {
+    (format!("i/{}", group.as_str()).into_bytes(), idle_ms.map(|idle_ms| idle_ms.to_string().into_bytes()))
+}
+
 /// Returns the record of the highest epoch of any group so far, also of those that are gone.
 pub(super) fn of_epochs(epochs: u64) -> Record {
     (EPOCHS.as_bytes().to_vec(), Some(serde_json::to_vec(&epochs).expect("a number")))
@@ -160,6 +169,7 @@ mod tests {
             prop_assert_eq!(Key::parse(&of_position(&position, None).0), Some(Key::Position(position)));
             let group = GroupId::try_from(name).unwrap();
             prop_assert_eq!(Key::parse(&of_group(&group, None).0), Some(Key::Group(group.clone())));
+            prop_assert_eq!(Key::parse(&of_idle_time(&group, None).0), Some(Key::IdleTime(group.clone())));
             let topic = TopicId(Uuid::from_u128(topic));
             let queue = of_queue((&group, topic, partition), None).0;
             prop_assert_eq!(Key::parse(&queue), Some(Key::Queue(group.clone(), topic, partition)));

@@ -379,6 +379,7 @@ impl World {
                 let input = Box::new(partition::Input::Trim { partition, leader_epoch: term, to });
                 self.schedule_inner(id, Happening::Replicas { process: serial, input });
             }
+            Action::Expired(_) => unreachable!("expiry is disabled"),
             Action::Reload => {
                 let process = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut());
                 if let Some(held) = process.and_then(|process| process.groups.as_mut()) {

@@ -19,6 +19,7 @@ mod delayed;
 mod discovery;
 mod faults;
 mod groups;
+mod housekeeping;
 mod lag;
 mod leaders;
 mod memory;

@@ -9,6 +9,7 @@ use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::peer::link::Links;
 use crate::store::Store;
 use pubsub_core::Mono;
+use pubsub_core::access::quoted;
 use pubsub_core::control::Ticket;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::GroupRequest;
@@ -72,6 +73,7 @@ pub(crate) struct GroupsTask {
     started: Instant,
     looks: Looks,
     graves: mpsc::Sender<Grave>,
+    expiry_ms: Option<u64>,
 }
 
 /// Makes the task and the handle onto it.
@@ -81,6 +83,7 @@ pub(crate) fn task(
     replicas: ReplicasHandle,
     store: Store,
     questions: Links,
+    expiry_ms: Option<u64>,
 ) -> (GroupsTask, GroupsHandle, mpsc::Receiver<Grave>) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let control_here = control.clone();
@@ -106,6 +109,7 @@ pub(crate) fn task(
         started: Instant::now(),
         looks,
         graves,
+        expiry_ms,
     };
     (task, handle, to_bury)
 }
@@ -267,6 +271,9 @@ impl GroupsTask {
         let held = self.coordinated.get_mut(&partition).filter(|held| held.is_loading(leader_epoch));
         let Some(held) = held else { return };
         groups.begin(now);
+        if let Some(limit_ms) = self.expiry_ms {
+            groups.expire_after(now, limit_ms);
+        }
         let was = std::mem::replace(held, Coordinated::Ready { leader_epoch, groups });
         self.tell_topics(partition);
         if let Coordinated::Loading { waiting, .. } = was {
@@ -307,6 +314,14 @@ impl GroupsTask {
                 Action::Confirm => self.confirm(partition, leader_epoch),
                 Action::Look(look) => self.look(partition, leader_epoch, look),
                 Action::Bury(hopeless) => self.bury(partition, leader_epoch, hopeless),
+                Action::Expired(group) => tracing::info!(
+                    principal = "system",
+                    protocol = "internal",
+                    action = "group.expire",
+                    resource = &*quoted(group.as_str()),
+                    outcome = "ok",
+                    "audit"
+                ),
                 Action::Reload => {
                     self.drop_partition(partition);
                     self.images.mark_changed();

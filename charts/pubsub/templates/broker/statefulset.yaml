@@ -88,6 +88,12 @@ spec:
             {{- if not (kindIs "invalid" .Values.broker.minFreeBytes) }}
             - {name: PUBSUB_MIN_FREE_BYTES, value: {{ int64 .Values.broker.minFreeBytes | quote }}}
             {{- end }}
+            {{- with .Values.broker.groupExpiry }}
+            - {name: PUBSUB_GROUP_EXPIRY, value: {{ quote . }}}
+            {{- end }}
+            {{- if not (kindIs "invalid" .Values.broker.metricsMaxPartitions) }}
+            - {name: PUBSUB_METRICS_MAX_PARTITIONS, value: {{ int64 .Values.broker.metricsMaxPartitions | quote }}}
+            {{- end }}
             {{- if .Values.broker.vacuum }}
             - {name: PUBSUB_VACUUM, value: "true"}
             {{- end }}

@@ -70,6 +70,7 @@ impl Groups {
         all.extend(groups.map(|(group, membership)| records::of_group(group, Some(membership))));
         all.extend(self.positions.all());
         all.extend(self.work.all(now));
+        all.extend(self.expiry.all());
         all
     }
 }

@@ -1,4 +1,5 @@
 #![allow(clippy::unwrap_used)]
+mod expiry;
 mod jobs;
 mod random;
 mod work;
@@ -42,11 +43,16 @@ struct World {
     log: Vec<Record>,
     /// Where the log starts.
     start: usize,
+    expired: Vec<GroupId>,
 }
 
 impl World {
     fn ask(&mut self, now: Mono, request: GroupRequest) -> Result<GroupReply, GroupError> {
-        let mut actions = self.groups.step(now, Input::Request { ticket: Ticket(1), request });
+        self.step(now, Input::Request { ticket: Ticket(1), request }).unwrap()
+    }
+
+    fn step(&mut self, now: Mono, input: Input) -> Option<Result<GroupReply, GroupError>> {
+        let mut actions = self.groups.step(now, input);
         let mut answer = None;
         while !actions.is_empty() {
             match actions.remove(0) {
@@ -57,12 +63,13 @@ impl World {
                 Action::Trim { to } => self.start = usize::try_from(to).unwrap(),
                 Action::Confirm => actions.extend(self.groups.step(now, SETTLED)),
                 Action::Reply { result, .. } => answer = Some(result),
+                Action::Expired(group) => self.expired.push(group),
                 Action::Reload | Action::Look(_) | Action::Bury(_) => {
                     panic!("nothing failed, and nobody works")
                 }
             }
         }
-        answer.unwrap()
+        answer
     }
 
     fn append(&mut self, records: Vec<Record>, snapshot: Vec<Record>) -> Option<u64> {

@@ -158,7 +158,9 @@ impl Site {
                         self.dead.push(hopeless.clone());
                         inputs.push(Input::Buried { hopeless, burial: Burial::Done });
                     }
-                    Action::Trim { .. } | Action::Reload => panic!("no append failed, and none was cut"),
+                    Action::Trim { .. } | Action::Reload | Action::Expired(_) => {
+                        panic!("no append failed, and none was cut")
+                    }
                 }
             }
         }

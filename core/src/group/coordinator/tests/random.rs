@@ -100,6 +100,7 @@ impl Life {
                     continue;
                 }
                 Action::Look(_) | Action::Bury(_) => return Err("nobody works".to_owned()),
+                Action::Expired(_) => return Err("expiry is disabled".to_owned()),
                 Action::Reload => {
                     // Only who leads can write the barrier.
                     if replaced {

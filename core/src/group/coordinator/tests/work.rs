@@ -111,6 +111,7 @@ impl Shop {
                         }
                         inputs.push(Input::Buried { hopeless, burial });
                     }
+                    Action::Expired(_) => panic!("expiry is disabled"),
                     Action::Reload => {
                         for action in self.groups.end() {
                             let Action::Reply { ticket, result } = action else { panic!("{action:?}") };

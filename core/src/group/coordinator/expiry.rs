@@ -1,0 +1,86 @@
+//! Deleting groups that nobody has used for a configured time.
+//!
+//! Only time that a coordinator has observed counts. So neither a wrong clock nor an outage of the cluster deletes a group.
+
+use super::Groups;
+use crate::Mono;
+use crate::group::records::{self, Record};
+use crate::ids::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The feature level from which idle times are stored. An older coordinator would not reset them.
+pub const EXPIRY_LEVEL: u16 = 8;
+/// Idle times grow in steps of an eighth of the limit, and at least this often. A failover loses the current step.
+const STEP_MS_MAX: u64 = 3_600_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Expiry {
+    limit_ms: Option<u64>,
+    step_began: Mono,
+    /// Groups that were found idle when the current step began, and for how long they have been. A use removes the entry.
+    idle_ms: BTreeMap<GroupId, u64>,
+}
+
+impl Expiry {
+    pub(super) fn is_enabled(&self) -> bool {
+        self.limit_ms.is_some()
+    }
+
+    pub(super) fn replay(&mut self, group: GroupId, idle_ms: Option<u64>) {
+        match idle_ms {
+            Some(idle_ms) => self.idle_ms.insert(group, idle_ms),
+            None => self.idle_ms.remove(&group),
+        };
+    }
+
+    /// Resets a group's idle time, also while expiry is disabled. Returns the record that says so.
+    pub(super) fn note_use(&mut self, group: &GroupId) -> Option<Record> {
+        self.idle_ms.remove(group).map(|_| records::of_idle_time(group, None))
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = Record> {
+        self.idle_ms.iter().map(|(group, idle_ms)| records::of_idle_time(group, Some(*idle_ms)))
+    }
+}
+
+impl Groups {
+    /// Deletes groups from now on that have had no members, no workers and no commits for `limit_ms`.
+    pub fn expire_after(&mut self, now: Mono, limit_ms: u64) {
+        (self.expiry.limit_ms, self.expiry.step_began) = (Some(limit_ms), now);
+    }
+
+    pub(super) fn expire_groups(&mut self, now: Mono) {
+        let Some(limit_ms) = self.expiry.limit_ms else { return };
+        let step_ms = (limit_ms / 8).clamp(1, STEP_MS_MAX);
+        let has_level = self.work.image().is_some_and(|image| image.feature_level >= EXPIRY_LEVEL);
+        if now < self.expiry.step_began + step_ms || !has_level {
+            return;
+        }
+        self.expiry.step_began = now;
+        self.sweep(now);
+        let (mut before, mut expired) = (std::mem::take(&mut self.expiry.idle_ms), BTreeSet::new());
+        let mut candidates = self.positions.groups();
+        candidates.extend(self.work.groups().cloned());
+        // Settings are declared by a person or a Subscription, who also deletes them.
+        candidates.retain(|group| {
+            !self.groups.contains_key(group)
+                && !self.work.is_in_use(group, None)
+                && !self.work.is_configured(group)
+        });
+        for group in candidates {
+            let idle_ms = before.get(&group).map_or(0, |idle_ms| idle_ms + step_ms);
+            if idle_ms >= limit_ms {
+                expired.insert(group);
+            } else {
+                before.remove(&group);
+                self.next.records.push(records::of_idle_time(&group, Some(idle_ms)));
+                self.expiry.idle_ms.insert(group, idle_ms);
+            }
+        }
+        self.next.records.extend(before.keys().map(|group| records::of_idle_time(group, None)));
+        self.forget_work(|group, _| expired.contains(group));
+        let gone = |group: &GroupId| expired.contains(group);
+        self.next.records.extend(self.positions.forget(|reader, _| reader.group().is_some_and(gone)));
+        self.next.expired.extend(expired);
+    }
+}
