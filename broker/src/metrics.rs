@@ -5,7 +5,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 use pubsub_core::invariants::Invariant;
 
 /// One label: how a request ended.
@@ -57,6 +57,7 @@ pub(crate) struct CauseLabel {
 }
 
 /// What a broker counts as it goes; what can be read from its state is added when metrics are asked for.
+#[derive(Default)]
 pub(crate) struct Metrics {
     registry: Registry,
     /// How many replicas have series of their own.
@@ -71,7 +72,7 @@ pub(crate) struct Metrics {
     pub(crate) later_waiting: Gauge,
     pub(crate) later_published: Counter,
     pub(crate) later_dropped: Counter,
-    publish_seconds: Histogram,
+    publish_seconds: Latency,
     alarms: Family<InvariantLabel, Counter>,
     pub(crate) controller_epoch: Gauge,
     pub(crate) is_controller: Gauge,
@@ -103,51 +104,18 @@ pub(crate) struct Metrics {
     pub(crate) stalled_connections_closed: Counter,
 }
 
+/// A histogram of seconds.
+struct Latency(Histogram);
+
+impl Default for Latency {
+    fn default() -> Self {
+        Self(Histogram::new([0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0]))
+    }
+}
+
 impl Metrics {
     pub(crate) fn new(partitions_max: usize) -> Self {
-        let seconds = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
-        let mut metrics = Self {
-            registry: Registry::default(),
-            partitions_max,
-            publishes: Family::default(),
-            records_published: Counter::default(),
-            records_read: Counter::default(),
-            pushes: Counter::default(),
-            pushes_failed: Counter::default(),
-            bytes_pushed: Counter::default(),
-            batches_mended: Counter::default(),
-            later_waiting: Gauge::default(),
-            later_published: Counter::default(),
-            later_dropped: Counter::default(),
-            publish_seconds: Histogram::new(seconds),
-            alarms: Family::default(),
-            controller_epoch: Gauge::default(),
-            is_controller: Gauge::default(),
-            registered: Gauge::default(),
-            partitions_held: Gauge::default(),
-            partitions_below_min_isr: Gauge::default(),
-            partitions_without_leader: Gauge::default(),
-            brokers_down: Gauge::default(),
-            high_watermark: Family::default(),
-            log_end: Family::default(),
-            isr_size: Family::default(),
-            group_lag: Family::default(),
-            group_open: Family::default(),
-            group_oldest: Family::default(),
-            group_redeliveries: Family::default(),
-            group_dead_letters: Family::default(),
-            group_expired: Family::default(),
-            group_filtered: Family::default(),
-            group_skipped_dead_letters: Family::default(),
-            store_free_bytes: Gauge::default(),
-            store_free_bytes_min: Gauge::default(),
-            store_wal_bytes: Gauge::default(),
-            store_key_bytes: Family::default(),
-            store_commits: Gauge::default(),
-            memory_request_bytes: Gauge::default(),
-            memory_response_bytes: Gauge::default(),
-            stalled_connections_closed: Counter::default(),
-        };
+        let mut metrics = Self { partitions_max, ..Self::default() };
         metrics.register();
         metrics.register_state();
         metrics.register_work();
@@ -159,173 +127,84 @@ impl Metrics {
     }
 
     fn register(&mut self) {
-        let registry = self.registry.sub_registry_with_prefix("pubsub");
-        registry.register(
-            "publish_batches",
-            "Batches submitted to a leader on this broker, by outcome",
-            self.publishes.clone(),
-        );
-        registry.register(
-            "records_published",
-            "Records acknowledged by this broker",
-            self.records_published.clone(),
-        );
-        registry.register(
-            "records_read",
-            "Records read on this broker for consumers",
-            self.records_read.clone(),
-        );
-        registry.register("pushes", "Replication requests sent to followers", self.pushes.clone());
-        registry.register("pushes_failed", "Replication requests that failed", self.pushes_failed.clone());
+        let to = self.registry.sub_registry_with_prefix("pubsub");
+        let help = "Batches submitted to a leader on this broker, by outcome";
+        add(to, "publish_batches", help, &self.publishes);
+        add(to, "records_published", "Records acknowledged by this broker", &self.records_published);
+        add(to, "records_read", "Records read on this broker for consumers", &self.records_read);
+        add(to, "pushes", "Replication requests sent to followers", &self.pushes);
+        add(to, "pushes_failed", "Replication requests that failed", &self.pushes_failed);
         // The second is the name in 0.2.0.
         for name in ["batches_repaired", "batches_mended"] {
-            registry.register(
-                name,
-                "Corrupt batches repaired from another replica",
-                self.batches_mended.clone(),
-            );
+            add(to, name, "Corrupt batches repaired from another replica", &self.batches_mended);
         }
-        registry.register("pushed_bytes", "Bytes of replication requests", self.bytes_pushed.clone());
-        registry.register(
-            "publish_seconds",
-            "Time from append to acknowledgement",
-            self.publish_seconds.clone(),
-        );
-        registry.register(
-            "alarms",
-            "Invariant violations; any value above zero needs investigation",
-            self.alarms.clone(),
-        );
+        add(to, "pushed_bytes", "Bytes of replication requests", &self.bytes_pushed);
+        add(to, "publish_seconds", "Time from append to acknowledgement", &self.publish_seconds.0);
+        add(to, "alarms", "Invariant violations; any value above zero needs investigation", &self.alarms);
     }
 
     /// What [`Broker`](crate::cluster::broker::Broker) reads from its state when it is asked.
     fn register_state(&mut self) {
-        let registry = self.registry.sub_registry_with_prefix("pubsub");
-        registry.register("controller_epoch", "Highest controller epoch seen", self.controller_epoch.clone());
-        registry.register("is_controller", "1 on the controller", self.is_controller.clone());
-        registry.register(
-            "registered",
-            "1 while the cluster counts this process as alive",
-            self.registered.clone(),
-        );
-        registry.register("partitions_held", "Replicas on this broker", self.partitions_held.clone());
-        registry.register(
-            "partitions_below_min_isr",
-            "Partitions led by this broker that have fewer live in-sync replicas than min_isr",
-            self.partitions_below_min_isr.clone(),
-        );
-        registry.register(
-            "partitions_without_leader",
-            "Partitions in the cluster without a leader, as seen by this broker",
-            self.partitions_without_leader.clone(),
-        );
-        registry.register("brokers_down", "Registered brokers that are down", self.brokers_down.clone());
-        registry.register(
-            "high_watermark",
-            "High watermark: consumers can read below this offset",
-            self.high_watermark.clone(),
-        );
-        registry.register("log_end", "Next offset to be appended", self.log_end.clone());
-        registry.register(
-            "isr_size",
-            "Live in-sync replicas of a partition led by this broker",
-            self.isr_size.clone(),
-        );
-        registry.register(
-            "group_lag",
-            "Lag per group and topic, for groups coordinated by this broker; the 1,000 largest",
-            self.group_lag.clone(),
-        );
-        registry.register("store_free_bytes", "Free bytes of the volume", self.store_free_bytes.clone());
-        registry.register(
-            "store_free_bytes_min",
-            "Free bytes below which publishes are refused",
-            self.store_free_bytes_min.clone(),
-        );
-        registry.register(
-            "store_wal_bytes",
-            "Bytes of SQLite's write-ahead log",
-            self.store_wal_bytes.clone(),
-        );
-        registry.register(
-            "store_key_bytes",
-            "Stored bytes that may need a storage key",
-            self.store_key_bytes.clone(),
-        );
-        registry.register("store_commits", "Transactions synced since the start", self.store_commits.clone());
+        let to = self.registry.sub_registry_with_prefix("pubsub");
+        add(to, "controller_epoch", "Highest controller epoch seen", &self.controller_epoch);
+        add(to, "is_controller", "1 on the controller", &self.is_controller);
+        add(to, "registered", "1 while the cluster counts this process as alive", &self.registered);
+        add(to, "partitions_held", "Replicas on this broker", &self.partitions_held);
+        let help = "Partitions led by this broker that have fewer live in-sync replicas than min_isr";
+        add(to, "partitions_below_min_isr", help, &self.partitions_below_min_isr);
+        let help = "Partitions in the cluster without a leader, as seen by this broker";
+        add(to, "partitions_without_leader", help, &self.partitions_without_leader);
+        add(to, "brokers_down", "Registered brokers that are down", &self.brokers_down);
+        let help = "High watermark: consumers can read below this offset";
+        add(to, "high_watermark", help, &self.high_watermark);
+        add(to, "log_end", "Next offset to be appended", &self.log_end);
+        add(to, "isr_size", "Live in-sync replicas of a partition led by this broker", &self.isr_size);
+        let help = "Lag per group and topic, for groups coordinated by this broker; the 1,000 largest";
+        add(to, "group_lag", help, &self.group_lag);
+        add(to, "store_free_bytes", "Free bytes of the volume", &self.store_free_bytes);
+        let help = "Free bytes below which publishes are refused";
+        add(to, "store_free_bytes_min", help, &self.store_free_bytes_min);
+        add(to, "store_wal_bytes", "Bytes of SQLite's write-ahead log", &self.store_wal_bytes);
+        add(to, "store_key_bytes", "Stored bytes that may need a storage key", &self.store_key_bytes);
+        add(to, "store_commits", "Transactions synced since the start", &self.store_commits);
     }
 
     /// Single records of groups that are coordinated here.
     fn register_work(&mut self) {
-        let registry = self.registry.sub_registry_with_prefix("pubsub_group");
-        registry.register(
-            "open",
-            "Records in flight (out), waiting for a retry, or being dead-lettered (dying)",
-            self.group_open.clone(),
-        );
-        registry.register(
-            "redeliveries",
-            "Records redelivered after a failure or an acknowledgement timeout",
-            self.group_redeliveries.clone(),
-        );
-        registry.register(
-            "oldest_unfinished_seconds",
-            "Age of the oldest unacknowledged record",
-            self.group_oldest.clone(),
-        );
-        registry.register("dead_letters", "Records that were dead-lettered", self.group_dead_letters.clone());
-        registry.register(
-            "expired",
-            "Records removed from the log before they were acknowledged",
-            self.group_expired.clone(),
-        );
-        registry.register("filtered", "Records that the group's filter skipped", self.group_filtered.clone());
-        registry.register(
-            "skipped_dead_letters",
-            "Dead letters of other groups that the group skipped",
-            self.group_skipped_dead_letters.clone(),
-        );
+        let to = self.registry.sub_registry_with_prefix("pubsub_group");
+        let help = "Records in flight (out), waiting for a retry, or being dead-lettered (dying)";
+        add(to, "open", help, &self.group_open);
+        let help = "Records redelivered after a failure or an acknowledgement timeout";
+        add(to, "redeliveries", help, &self.group_redeliveries);
+        add(to, "oldest_unfinished_seconds", "Age of the oldest unacknowledged record", &self.group_oldest);
+        add(to, "dead_letters", "Records that were dead-lettered", &self.group_dead_letters);
+        add(to, "expired", "Records removed from the log before they were acknowledged", &self.group_expired);
+        add(to, "filtered", "Records that the group's filter skipped", &self.group_filtered);
+        let help = "Dead letters of other groups that the group skipped";
+        add(to, "skipped_dead_letters", help, &self.group_skipped_dead_letters);
     }
 
     fn register_memory(&mut self) {
-        let registry = self.registry.sub_registry_with_prefix("pubsub");
-        registry.register(
-            "memory_request_bytes",
-            "Memory held by requests",
-            self.memory_request_bytes.clone(),
-        );
-        registry.register(
-            "memory_response_bytes",
-            "Memory held by responses that are being read or sent",
-            self.memory_response_bytes.clone(),
-        );
-        registry.register(
-            "stalled_connections_closed",
-            "Connections closed because they did not read a response while others needed memory",
-            self.stalled_connections_closed.clone(),
-        );
+        let to = self.registry.sub_registry_with_prefix("pubsub");
+        add(to, "memory_request_bytes", "Memory held by requests", &self.memory_request_bytes);
+        let help = "Memory held by responses that are being read or sent";
+        add(to, "memory_response_bytes", help, &self.memory_response_bytes);
+        let help = "Connections closed because they did not read a response while others needed memory";
+        add(to, "stalled_connections_closed", help, &self.stalled_connections_closed);
     }
 
     fn register_later(&mut self, prefix: &str) {
-        let registry = self.registry.sub_registry_with_prefix(prefix);
-        registry.register("waiting", "Delayed publishes waiting on this broker", self.later_waiting.clone());
-        registry.register(
-            "published",
-            "Delayed records published by this broker",
-            self.later_published.clone(),
-        );
-        registry.register(
-            "dropped",
-            "Delayed records dropped because their topic was deleted",
-            self.later_dropped.clone(),
-        );
+        let to = self.registry.sub_registry_with_prefix(prefix);
+        add(to, "waiting", "Delayed publishes waiting on this broker", &self.later_waiting);
+        add(to, "published", "Delayed records published by this broker", &self.later_published);
+        add(to, "dropped", "Delayed records dropped because their topic was deleted", &self.later_dropped);
     }
 
     pub(crate) fn publish(&self, outcome: &'static str, records: u64, seconds: f64) {
         self.publishes.get_or_create(&OutcomeLabel { outcome }).inc();
         if outcome == "acked" {
             self.records_published.inc_by(records);
-            self.publish_seconds.observe(seconds);
+            self.publish_seconds.0.observe(seconds);
         }
     }
 
@@ -340,4 +219,9 @@ impl Metrics {
             .expect("writing to a string works");
         text
     }
+}
+
+/// Registers a handle to a metric; clones of a metric share its value.
+fn add(to: &mut Registry, name: &str, help: &str, metric: &(impl Metric + Clone)) {
+    to.register(name, help, metric.clone());
 }
