@@ -31,7 +31,6 @@ use pubsub_core::limits::{BODY_TIMEOUT_MS, MESSAGES_BYTES_MAX, PROTO};
 use pubsub_core::wire::discovery::DiscoveryMap;
 use pubsub_core::wire::internal::{MessageBundle, Misdirected, misdirected};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -79,12 +78,32 @@ pub(crate) fn router(peers: Peers) -> Router {
         .with_state(peers)
 }
 
-fn refuse(status: StatusCode, code: &str, detail: &str) -> Response {
-    let title = status.canonical_reason().unwrap_or("refused");
-    let body = serde_json::json!({
-        "type": "about:blank", "title": title, "status": status.as_u16(), "code": code, "detail": detail,
-    });
-    (status, [("content-type", "application/problem+json")], body.to_string()).into_response()
+/// Why a request is refused.
+struct Refusal {
+    status: StatusCode,
+    code: &'static str,
+    detail: String,
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let Self { status, code, detail } = self;
+        let title = status.canonical_reason().unwrap_or("refused");
+        let body = serde_json::json!({
+            "type": "about:blank", "title": title, "status": status.as_u16(), "code": code, "detail": detail,
+        });
+        (status, [("content-type", "application/problem+json")], body.to_string()).into_response()
+    }
+}
+
+impl From<serde_json::Error> for Refusal {
+    fn from(error: serde_json::Error) -> Self {
+        refuse(StatusCode::UNPROCESSABLE_ENTITY, "MALFORMED", &error.to_string())
+    }
+}
+
+fn refuse(status: StatusCode, code: &'static str, detail: &str) -> Refusal {
+    Refusal { status, code, detail: detail.to_owned() }
 }
 
 /// Refuses what is not signed by the cluster's secret, before anything is parsed, and what names no signature before
@@ -94,10 +113,10 @@ async fn authenticate(
     State((secret, budget)): State<(Option<Arc<PeerSecret>>, Arc<Semaphore>)>,
     request: Request,
     next: Next,
-) -> Response {
+) -> Result<Response, Refusal> {
     let (parts, body) = request.into_parts();
     let signature = parts.headers.get(PEER_AUTH_HEADER).and_then(|value| value.to_str().ok());
-    let Some(signature) = signature else { return unauthenticated() };
+    let signature = signature.ok_or_else(unauthenticated)?;
     let read = async {
         let announced = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
         let length = announced.unwrap_or(usize::MAX).min(MESSAGES_BYTES_MAX);
@@ -105,26 +124,21 @@ async fn authenticate(
         let _permit = OptionFuture::from(charged.map(|bytes| budget.acquire_many(bytes))).await;
         to_bytes(body, MESSAGES_BYTES_MAX).await
     };
-    let Ok(body) = tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), read).await else {
-        return refuse(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", "the body did not arrive in time");
-    };
-    let Ok(body) = body else {
-        return refuse(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "BODY_TOO_LARGE",
-            "the body is larger than any peer sends",
-        );
-    };
+    let too_large = "the body is larger than any peer sends";
+    let body = tokio::time::timeout(Duration::from_millis(BODY_TIMEOUT_MS), read)
+        .await
+        .map_err(|_| refuse(StatusCode::REQUEST_TIMEOUT, "TIMEOUT", "the body did not arrive in time"))?
+        .map_err(|_| refuse(StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE", too_large))?;
     if let Some(secret) = &secret {
         let path = parts.uri.path_and_query().map_or("", |path| path.as_str());
         if !secret.verify(parts.method.as_str(), path, &body, signature) {
-            return unauthenticated();
+            return Err(unauthenticated());
         }
     }
-    next.run(Request::from_parts(parts, Body::from(body))).await
+    Ok(next.run(Request::from_parts(parts, Body::from(body))).await)
 }
 
-fn unauthenticated() -> Response {
+fn unauthenticated() -> Refusal {
     refuse(
         StatusCode::UNAUTHORIZED,
         "UNAUTHENTICATED",
@@ -135,72 +149,55 @@ fn unauthenticated() -> Response {
 /// Past this length a body is read on a thread of its own: heartbeats must not wait for it.
 const LARGE_BODY_BYTES: usize = 256 << 10;
 
-async fn parse_bundle(body: Bytes) -> Result<MessageBundle, Box<Response>> {
+async fn parse_bundle(body: Bytes) -> Result<MessageBundle, Refusal> {
     if body.len() <= LARGE_BODY_BYTES {
-        return MessageBundle::from_json(&body).map_err(malformed);
+        return Ok(MessageBundle::from_json(&body)?);
     }
-    match tokio::task::spawn_blocking(move || MessageBundle::from_json(&body)).await {
-        Ok(parsed) => parsed.map_err(malformed),
-        Err(_) => Err(Box::new(stopping())),
-    }
+    let parsed = tokio::task::spawn_blocking(move || MessageBundle::from_json(&body)).await;
+    Ok(parsed.map_err(|_| stopping())??)
 }
 
-fn stopping() -> Response {
+fn stopping() -> Refusal {
     refuse(StatusCode::SERVICE_UNAVAILABLE, "STOPPING", "this broker is stopping")
 }
 
-fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Box<Response>> {
-    serde_json::from_slice(body).map_err(malformed)
-}
-
-fn malformed(error: serde_json::Error) -> Box<Response> {
-    Box::new(refuse(StatusCode::UNPROCESSABLE_ENTITY, "MALFORMED", &error.to_string()))
-}
-
-/// Returns why a sender is not to be listened to: it means another broker, or belongs to another cluster.
-fn refusal(peers: &Peers, to: BrokerId, cluster: Option<ClusterId>) -> Option<Response> {
+/// Refuses a sender that means another broker, or belongs to another cluster.
+fn check_recipient(peers: &Peers, to: BrokerId, cluster: Option<ClusterId>) -> Result<(), Refusal> {
     let mine = *peers.service.cluster_layer().inner.control.cluster.borrow();
-    let (code, detail) = match misdirected(peers.service.cluster_layer().id(), mine, to, cluster)? {
-        Misdirected::OtherBroker => ("OTHER_BROKER", "another broker has this address now"),
-        Misdirected::OtherCluster => {
+    let (code, detail) = match misdirected(peers.service.cluster_layer().id(), mine, to, cluster) {
+        None => return Ok(()),
+        Some(Misdirected::OtherBroker) => ("OTHER_BROKER", "another broker has this address now"),
+        Some(Misdirected::OtherCluster) => {
             tracing::error!(theirs = ?cluster, ours = ?mine, "a broker of another cluster sent a request");
             ("OTHER_CLUSTER", "this broker belongs to another cluster")
         }
     };
-    Some(refuse(StatusCode::MISDIRECTED_REQUEST, code, detail))
+    Err(refuse(StatusCode::MISDIRECTED_REQUEST, code, detail))
 }
 
-async fn messages(State(peers): State<Peers>, body: Bytes) -> Response {
-    let bundle = match parse_bundle(body).await {
-        Ok(bundle) => bundle,
-        Err(refusal) => return *refusal,
-    };
+async fn messages(State(peers): State<Peers>, body: Bytes) -> Result<StatusCode, Refusal> {
+    let bundle = parse_bundle(body).await?;
     let header = bundle.header;
     if header.proto != PROTO {
-        return refuse(
-            StatusCode::UPGRADE_REQUIRED,
-            "OTHER_PROTOCOL",
-            "this build does not support that protocol version",
-        );
+        let detail = "this build does not support that protocol version";
+        return Err(refuse(StatusCode::UPGRADE_REQUIRED, "OTHER_PROTOCOL", detail));
     }
-    if let Some(refusal) = refusal(&peers, header.to, header.cluster_id) {
-        return refusal;
-    }
+    check_recipient(&peers, header.to, header.cluster_id)?;
+    let inbox = &peers.service.cluster_layer().inner.control.inbox;
     for message in bundle.messages {
         let input = Input::Message { from: header.from, from_storage: header.from_storage, message };
-        if peers.service.cluster_layer().inner.control.inbox.send(ToControl::Input(input)).await.is_err() {
-            return stopping();
-        }
+        inbox.send(ToControl::Input(input)).await.map_err(|_| stopping())?;
     }
-    StatusCode::NO_CONTENT.into_response()
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn piece(pieces: Pieces, peers: State<Peers>, Query(piece): Query<Piece>, body: Bytes) -> Response {
     match pieces.take(piece, body) {
         Ok(None) => StatusCode::NO_CONTENT.into_response(),
-        Ok(Some(body)) => messages(peers, body).await,
+        Ok(Some(body)) => messages(peers, body).await.into_response(),
         Err(OutOfTurn) => {
-            refuse(StatusCode::CONFLICT, "OUT_OF_TURN", "an earlier chunk is missing: restart the transfer")
+            let detail = "an earlier chunk is missing: restart the transfer";
+            refuse(StatusCode::CONFLICT, "OUT_OF_TURN", detail).into_response()
         }
     }
 }
@@ -214,8 +211,8 @@ struct Sender {
 
 /// Another broker wants a lasting connection.
 async fn link(State(peers): State<Peers>, Query(link): Query<Sender>, mut request: Request) -> Response {
-    if let Some(refusal) = refusal(&peers, BrokerId(link.to), link.cluster) {
-        return refusal;
+    if let Err(refusal) = check_recipient(&peers, BrokerId(link.to), link.cluster) {
+        return refusal.into_response();
     }
     let challenge = format!("{:032x}", rand::random::<u128>());
     let headers = [
@@ -237,47 +234,33 @@ async fn link(State(peers): State<Peers>, Query(link): Query<Sender>, mut reques
 }
 
 /// Whoever is about to stop this process asks whether the others can do without it.
-async fn leave(State(peers): State<Peers>, body: Bytes) -> Response {
-    match parse::<LeaveRequest>(&body) {
-        Ok(request) => axum::Json(peers.leave.ask(request).await).into_response(),
-        Err(refusal) => *refusal,
-    }
+async fn leave(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
+    let request: LeaveRequest = serde_json::from_slice(&body)?;
+    Ok(axum::Json(peers.leave.ask(request).await).into_response())
 }
 
 /// Another broker is about to be stopped.
-async fn leaving(State(peers): State<Peers>, body: Bytes) -> Response {
-    let notice: LeaveNotice = match parse(&body) {
-        Ok(notice) => notice,
-        Err(refusal) => return *refusal,
-    };
-    match refusal(&peers, notice.to, notice.cluster) {
-        Some(refusal) => refusal,
-        None => axum::Json(peers.leave.heard(notice.from)).into_response(),
-    }
+async fn leaving(State(peers): State<Peers>, body: Bytes) -> Result<Response, Refusal> {
+    let notice: LeaveNotice = serde_json::from_slice(&body)?;
+    check_recipient(&peers, notice.to, notice.cluster)?;
+    Ok(axum::Json(peers.leave.heard(notice.from)).into_response())
 }
 
 /// Another replica's copy of a batch is damaged.
-async fn batch(State(peers): State<Peers>, body: Bytes) -> Response {
-    let (partition, offset): (TopicPartition, Offset) = match parse(&body) {
-        Ok(wanted) => wanted,
-        Err(refusal) => return *refusal,
-    };
+async fn batch(State(peers): State<Peers>, body: Bytes) -> Result<Bytes, Refusal> {
+    let (partition, offset): (TopicPartition, Offset) = serde_json::from_slice(&body)?;
     let read =
         peers.service.cluster_layer().inner.store.read(partition, offset, offset.saturating_add(1), 1).await;
-    match read.ok().and_then(|batches| batches.into_iter().next()) {
-        Some(batch) => batch.bytes().clone().into_response(),
-        None => refuse(StatusCode::NOT_FOUND, "NOT_HERE", "this broker has no intact copy of the batch"),
-    }
+    let batch = read.ok().and_then(|batches| Some(batches.first()?.bytes().clone()));
+    batch.ok_or_else(|| {
+        refuse(StatusCode::NOT_FOUND, "NOT_HERE", "this broker has no intact copy of the batch")
+    })
 }
 
-async fn discovered(State(peers): State<Peers>, body: Bytes) -> Response {
-    match parse::<DiscoveryMap>(&body) {
-        Ok(map) => {
-            peers.discovery.learn(map).await;
-            StatusCode::NO_CONTENT.into_response()
-        }
-        Err(refusal) => *refusal,
-    }
+async fn discovered(State(peers): State<Peers>, body: Bytes) -> Result<StatusCode, Refusal> {
+    let map: DiscoveryMap = serde_json::from_slice(&body)?;
+    peers.discovery.learn(map).await;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 #[cfg(test)]
