@@ -166,18 +166,17 @@ impl Access {
 
     /// Returns who sent a request with that token.
     pub(crate) fn who(&self, token: Option<&str>, via: Option<Via>) -> Principal {
+        let missing = "the request has no token: send the header `Authorization: Bearer TOKEN`";
+        self.principal(via, || self.subject(token.ok_or_else(|| Denied::Unknown(missing.to_owned()))?))
+    }
+
+    /// Returns the principal that the mode calls for; `verify` runs only while tokens are checked.
+    fn principal(&self, via: Option<Via>, verify: impl FnOnce() -> Result<Credential, Denied>) -> Principal {
         match self.mode() {
-            Some(AccessMode::Off) => return Principal::Anybody,
-            None => return Principal::Undecided,
-            Some(_) => {}
+            Some(AccessMode::Off) => Principal::Anybody,
+            None => Principal::Undecided,
+            Some(_) => Principal::Somebody { access: self.clone(), known: verify(), via },
         }
-        let missing = || {
-            Denied::Unknown(
-                "the request has no token: send the header `Authorization: Bearer TOKEN`".to_owned(),
-            )
-        };
-        let known = token.ok_or_else(missing).and_then(|token| self.subject(token));
-        Principal::Somebody { access: self.clone(), known, via }
     }
 
     fn subject(&self, token: &str) -> Result<Credential, Denied> {
@@ -207,7 +206,7 @@ impl Access {
             found
         } else {
             let is_ready = self.is_ready();
-            let keys = self.0.images.borrow().as_ref().and_then(|image| image.account_keys.clone());
+            let keys = self.account_keys();
             let audience = self.0.config.audience.as_deref();
             let read = account::read(token, keys.as_deref(), audience, crate::clock::wall_ms());
             let (account, ends, key) =
@@ -220,25 +219,22 @@ impl Access {
         Ok(found)
     }
 
+    fn account_keys(&self) -> Option<Arc<serde_json::Value>> {
+        self.0.images.borrow().as_ref()?.account_keys.clone()
+    }
+
     /// Returns the listed key that has this fingerprint.
     fn signing_key(&self, fingerprint: &str) -> Result<Arc<serde_json::Value>, Denied> {
         let refusal =
             if self.is_ready() { Denied::Unknown(KEY_REMOVED.to_owned()) } else { Denied::Undecided };
-        let keys = self.0.images.borrow().as_ref().and_then(|image| image.account_keys.clone());
+        let keys = self.account_keys();
         let mut listed = keys.iter().filter_map(|keys| keys["keys"].as_array()).flatten();
         listed.find(|key| account::fingerprint(key) == fingerprint).cloned().map(Arc::new).ok_or(refusal)
     }
 
     /// Returns the principal for a subject that another broker has authenticated, or that is stored with a setting.
     pub(crate) fn on_behalf_of(&self, subject: Subject) -> Principal {
-        match self.mode() {
-            Some(AccessMode::Off) => Principal::Anybody,
-            None => Principal::Undecided,
-            Some(_) => {
-                let known = Ok(Credential { subject, ends: i64::MAX, signed_by: None });
-                Principal::Somebody { access: self.clone(), known, via: None }
-            }
-        }
+        self.principal(None, || Ok(Credential { subject, ends: i64::MAX, signed_by: None }))
     }
 
     /// Returns the subject of a token that has not expired, and whose signing key is still listed.
@@ -248,7 +244,7 @@ impl Access {
             return Err(Denied::Unknown("the token has expired".to_owned()));
         }
         if let Some(key) = signed_by {
-            let keys = self.0.images.borrow().as_ref().and_then(|image| image.account_keys.clone());
+            let keys = self.account_keys();
             if !keys.is_some_and(|keys| keys["keys"].as_array().is_some_and(|keys| keys.contains(key))) {
                 return Err(Denied::Unknown(KEY_REMOVED.to_owned()));
             }
