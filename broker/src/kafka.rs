@@ -4,7 +4,6 @@ mod admin;
 pub(crate) mod fetch;
 mod frames;
 mod groups;
-
 mod log_dirs;
 mod metadata;
 mod outbox;
@@ -27,7 +26,6 @@ use futures::stream::FuturesOrdered;
 use futures::{FutureExt, StreamExt};
 use outbox::Outbox;
 use produce::Producing;
-use pubsub_core::control::image::Image;
 use pubsub_core::ids::TopicPartition;
 use pubsub_core::kafka::answers::Node;
 use pubsub_core::kafka::codec::{Malformed, Writer};
@@ -35,7 +33,6 @@ use pubsub_core::kafka::{Api, Code, Head, HeadError, answers, requests};
 use pubsub_core::memory::PIECE_BYTES;
 use pubsub_core::record::{LARGE_KAFKA_LEVEL, Producer};
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -50,6 +47,8 @@ const START_WAIT: Duration = Duration::from_secs(10);
 
 /// An answer, or none where none is expected.
 type Answer = BoxFuture<'static, Option<BytesMut>>;
+/// The answer to a request that has begun, or why the connection is closed.
+type Begun = Result<Answer, Ended>;
 /// An answer, or one with records, which has reserved its memory.
 type Reply = Either<Answer, BoxFuture<'static, Pieces>>;
 
@@ -57,7 +56,6 @@ type Reply = Either<Answer, BoxFuture<'static, Pieces>>;
 #[derive(Clone)]
 pub(crate) struct Kafka {
     service: Service,
-
     started: Instant,
     /// What clients take for the only broker, where they reach one address only.
     outside: Option<Node>,
@@ -102,7 +100,7 @@ impl Kafka {
                     return;
                 }
                 // Most connections are idle, and should cost little.
-                Box::pin(Conversation::new(kafka, via).run(stream)).await;
+                Box::pin(Conversation::run(kafka, via, stream)).await;
             }));
         }
         Ok(())
@@ -140,9 +138,7 @@ impl From<Malformed> for Ended {
 /// One connection.
 struct Conversation {
     kafka: Kafka,
-    via: Via,
     cx: Context,
-    connection: Connection,
     /// When the connection is closed unless it has authenticated; `None` once it has, or if it need not.
     login_deadline: Option<tokio::time::Instant>,
     /// What the client calls itself.
@@ -156,38 +152,32 @@ struct Conversation {
 }
 
 impl Conversation {
-    fn new(kafka: Kafka, via: Via) -> Self {
+    async fn run(kafka: Kafka, via: Via, stream: Socket) {
         let (principal, connection) = (kafka.service.access().who(None, Some(via)), Connection::default());
         let cx =
             Context { connection: Some(connection.clone()), ..Context::new(principal, "kafka", Some(via)) };
         let login_deadline = kafka.service.access().requires_token().then(sasl::login_deadline);
-        Self {
+        let mut conversation = Self {
             kafka,
-            via,
             cx,
-            connection,
             login_deadline,
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
             is_member: Arc::default(),
-        }
-    }
-
-    async fn run(mut self, stream: Socket) {
-        let from: IpAddr = self.via.from;
-        match self.converse(stream).await {
+        };
+        match conversation.converse(stream, &connection).await {
             Ok(()) | Err(Ended::Broken(_) | Ended::Frame(FrameError::Broken(_))) => {}
-            Err(why) => tracing::info!(%from, "a connection to the Kafka port was closed: {why}"),
+            Err(why) => tracing::info!(from = %via.from, "a connection to the Kafka port was closed: {why}"),
         }
     }
 
     /// Begins requests in their order and answers them in their order; several are under way at a time.
-    async fn converse(&mut self, stream: Socket) -> Result<(), Ended> {
+    async fn converse(&mut self, stream: Socket, connection: &Connection) -> Result<(), Ended> {
         let (reader, mut writer) = tokio::io::split(stream);
         let mut frames = Frames::new(reader, self.kafka.service.memory.clone());
         let mut answers = FuturesOrdered::<BoxFuture<'static, Option<Pieces>>>::new();
-        let (mut outbox, connection) = (Outbox::default(), self.connection.clone());
+        let mut outbox = Outbox::default();
         let mut closed = std::pin::pin!(connection.closed());
         loop {
             // Requests keep running while the client is slow to read: a suspended one could hold up the store for everybody.
@@ -222,7 +212,7 @@ impl Conversation {
         reply: Reply,
         request: RequestLease,
     ) -> impl Future<Output = Option<Pieces>> + Send + use<> {
-        let (memory, connection) = (self.kafka.service.memory.clone(), self.connection.clone());
+        let (memory, connection) = (self.kafka.service.memory.clone(), self.cx.connection.clone());
         async move {
             let _request = request;
             let response = match reply {
@@ -231,7 +221,7 @@ impl Conversation {
             };
             Some(match response.len() {
                 ..=PIECE_BYTES => response.into(),
-                length => memory.charge(Some(&connection), length).send(response),
+                length => memory.charge(connection.as_ref(), length).send(response),
             })
         }
     }
@@ -240,9 +230,8 @@ impl Conversation {
     async fn begin(&mut self, frame: &[u8]) -> Result<Reply, Ended> {
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
-                let mut to = Writer::answer(correlation, false, false);
-                answers::api_versions(&mut to, 0, Code::UnsupportedVersion);
-                return Ok(Either::Left(ready(to)));
+                let refuse = |to: &mut Writer| answers::api_versions(to, 0, Code::UnsupportedVersion);
+                return Ok(Either::Left(now(Writer::answer(correlation, false, false), refuse)));
             }
             read => read?,
         };
@@ -250,46 +239,52 @@ impl Conversation {
         if self.client != head.client {
             head.client.clone_into(&mut self.client);
         }
-        let mut to =
+        let to =
             Writer::answer(head.correlation, head.flexible && head.api != Api::ApiVersions, head.flexible);
-        match head.api {
-            Api::ApiVersions => answers::api_versions(&mut to, v, Code::None),
-            Api::SaslHandshake => sasl::handshake(requests::sasl_handshake(&mut request)?, &mut to),
-            Api::SaslAuthenticate => self.authenticate(requests::sasl_token(&mut request)?, &mut to, v)?,
+        let request = &mut request;
+        let answer = match head.api {
+            Api::ApiVersions => now(to, |to| answers::api_versions(to, v, Code::None)),
+            Api::SaslHandshake => sasl::handshake(requests::sasl_handshake(request)?, to),
+            Api::SaslAuthenticate => self.authenticate(requests::sasl_token(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
-            Api::Metadata => {
-                self.kafka.know_all().await;
-                self.metadata(&mut request, &mut to, v)?;
-            }
-            Api::InitProducerId => produce::init(requests::init_producer_id(&mut request)?, &mut to),
-            Api::Produce => return self.produce(&mut request, to, v).await.map(Either::Left),
-            Api::Fetch => return self.fetch(&mut request, to, v),
-            Api::ListOffsets => return self.list_offsets(&mut request, to, v).map(Either::Left),
-            Api::OffsetForLeaderEpoch => return self.epoch_ends(&mut request, to, v).map(Either::Left),
-            Api::DescribeLogDirs => return self.log_dirs(&mut request, to, v).map(Either::Left),
-            Api::FindCoordinator
-            | Api::JoinGroup
-            | Api::SyncGroup
-            | Api::Heartbeat
-            | Api::LeaveGroup
-            | Api::OffsetCommit
-            | Api::OffsetFetch => return self.group(head.api, &mut request, to, v).map(Either::Left),
-            Api::CreateTopics
-            | Api::DeleteTopics
-            | Api::DescribeConfigs
-            | Api::ListGroups
-            | Api::DescribeGroups => return self.administer(head.api, &mut request, to, v).map(Either::Left),
-        }
-        Ok(Either::Left(ready(to)))
+            Api::Metadata => self.metadata(request, to, v).await?,
+            Api::InitProducerId => produce::init(requests::init_producer_id(request)?, to),
+            Api::Produce => self.produce(request, to, v).await?,
+            Api::Fetch => return self.fetch(request, to, v),
+            Api::ListOffsets => self.list_offsets(request, to, v)?,
+            Api::OffsetForLeaderEpoch => self.epoch_ends(request, to, v)?,
+            Api::DescribeLogDirs => self.log_dirs(request, to, v)?,
+            Api::FindCoordinator => self.find_coordinator(request, to, v)?,
+            Api::JoinGroup => self.join_group(request, to, v)?,
+            Api::SyncGroup => self.sync_group(request, to, v)?,
+            Api::Heartbeat => self.heartbeat(request, to, v)?,
+            Api::LeaveGroup => self.leave_group(request, to, v)?,
+            Api::OffsetCommit => self.offset_commit(request, to, v)?,
+            Api::OffsetFetch => self.offset_fetch(request, to, v)?,
+            Api::CreateTopics => self.create_topics(request, to, v)?,
+            Api::DeleteTopics => self.delete_topics(request, to, v)?,
+            Api::DescribeConfigs => self.describe_configs(request, to, v)?,
+            Api::ListGroups => self.list_groups(to, v),
+            Api::DescribeGroups => self.describe_groups(request, to, v)?,
+        };
+        Ok(Either::Left(answer))
     }
 
-    fn image(&self) -> Option<Arc<Image>> {
-        self.kafka.service.current_image()
+    /// Returns what a response that outlives this call needs.
+    fn caller(&self) -> (Service, Context) {
+        (self.kafka.service.clone(), self.cx.clone())
     }
 }
 
-fn ready(to: Writer) -> Answer {
+/// Returns an answer that is written at once.
+fn now(mut to: Writer, write: impl FnOnce(&mut Writer)) -> Answer {
+    write(&mut to);
     std::future::ready(Some(to.finish())).boxed()
+}
+
+/// Returns an answer that is complete when `written` returns its writer.
+fn deferred(written: impl Future<Output = Writer> + Send + 'static) -> Answer {
+    written.map(|to| Some(to.finish())).boxed()
 }
 
 /// Returns the code for a failed operation on a topic or one of its partitions.

@@ -1,17 +1,17 @@
 //! Topics and groups for Kafka's tools.
 
 use super::groups::member_code;
-use super::{Answer, Conversation, Ended, Kafka, ready, topic_code};
+use super::{Answer, Begun, Conversation, deferred, now, topic_code};
+use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use crate::service::groups::list;
 use crate::service::members::Refused;
-use futures::FutureExt;
 use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::TopicName;
+use pubsub_core::kafka::Code;
 use pubsub_core::kafka::admin::{self, Changed, Group, NewTopic, OF_TOPIC, Settings};
-use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
-use pubsub_core::kafka::{Api, Code};
+use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::limits::{PUBLISH_TIMEOUT_MS_DEFAULT, RECORD_BYTES_MAX};
 use pubsub_core::peer::{Applied, Change, TopicChange};
 use pubsub_core::wire::error::ErrorCode;
@@ -29,6 +29,7 @@ const SETTINGS: [(&str, &str); 4] = [
 ];
 
 const REPEATED: &str = "the request names this topic more than once";
+const NO_VALIDATE_ONLY: &str = "validate_only is not supported";
 
 /// Returns the request that makes a topic.
 ///
@@ -110,102 +111,72 @@ fn settings(config: &TopicConfig) -> Vec<(&'static str, String, bool)> {
 }
 
 impl Conversation {
-    /// Answers what tools ask for.
-    pub(super) fn administer(
-        &self,
-        api: Api,
-        request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
-    ) -> Result<Answer, Ended> {
-        let (kafka, cx) = (self.kafka.clone(), self.cx.clone());
-        Ok(match api {
-            Api::CreateTopics | Api::DeleteTopics => self.change(api, request, to, v)?,
-            Api::DescribeConfigs => {
-                let asked = admin::describe_configs(request)?;
-                let all: Vec<_> = asked.into_iter().map(|of| self.settings(of)).collect();
-                admin::configs(&mut to, v, &all);
-                ready(to)
-            }
-            Api::ListGroups => async move {
-                let (code, groups) = match list(&kafka.service, &cx).await {
-                    Ok(list) => (Code::None, list.groups.into_iter().map(|group| group.group_id).collect()),
-                    Err(_) => (Code::CoordinatorNotAvailable, Vec::new()),
+    pub(super) fn create_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let (topics, only_try) = admin::create_topics(request)?;
+        let topics: Vec<_> = topics.iter().map(|asked| (asked.name.to_owned(), wanted(asked))).collect();
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
+            let mut all = Vec::with_capacity(topics.len());
+            for (name, wanted) in topics {
+                let changed = match wanted {
+                    Err((code, why)) => (name, code, Some(why)),
+                    Ok(_) if only_try => (name, Code::InvalidRequest, Some(NO_VALIDATE_ONLY.to_owned())),
+                    Ok(body) => create(&service, &cx, name, body).await,
                 };
-                admin::groups(&mut to, v, code, &groups);
-                Some(to.finish())
+                let made = service.topic_to_describe(&cx, &changed.0);
+                all.push((changed, made.map(|topic| topic.id.0).unwrap_or_default()));
             }
-            .boxed(),
-            _ => {
-                let names: Vec<String> =
-                    admin::describe_groups(request)?.into_iter().map(str::to_owned).collect();
-                async move {
-                    let mut all = Vec::with_capacity(names.len());
-                    for name in names {
-                        all.push(kafka.described(&cx, name).await);
-                    }
-                    admin::described(&mut to, v, &all);
-                    Some(to.finish())
-                }
-                .boxed()
+            admin::created(&mut to, v, &all);
+            to
+        }))
+    }
+
+    pub(super) fn delete_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let names = admin::delete_topics(request)?;
+        let names: Vec<_> = names.into_iter().map(|(name, repeated)| (name.to_owned(), repeated)).collect();
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
+            let mut all = Vec::with_capacity(names.len());
+            for (name, repeated) in names {
+                all.push(if repeated {
+                    (name, Code::InvalidRequest, Some(REPEATED.to_owned()))
+                } else {
+                    delete(&service, &cx, name).await
+                });
             }
+            admin::deleted(&mut to, v, &all);
+            to
+        }))
+    }
+
+    pub(super) fn list_groups(&self, mut to: Writer, v: i16) -> Answer {
+        let (service, cx) = self.caller();
+        deferred(async move {
+            let (code, groups) = match list(&service, &cx).await {
+                Ok(list) => (Code::None, list.groups.into_iter().map(|group| group.group_id).collect()),
+                Err(_) => (Code::CoordinatorNotAvailable, Vec::new()),
+            };
+            admin::groups(&mut to, v, code, &groups);
+            to
         })
     }
 
-    /// Makes or deletes topics.
-    fn change(
-        &self,
-        api: Api,
-        request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
-    ) -> Result<Answer, Malformed> {
-        let (kafka, cx) = (self.kafka.clone(), self.cx.clone());
-        Ok(match api {
-            Api::CreateTopics => {
-                let (topics, only_try) = admin::create_topics(request)?;
-                let topics: Vec<_> =
-                    topics.iter().map(|asked| (asked.name.to_owned(), wanted(asked))).collect();
-                async move {
-                    let mut all = Vec::with_capacity(topics.len());
-                    for (name, wanted) in topics {
-                        let changed = match wanted {
-                            Err((code, why)) => (name, code, Some(why)),
-                            Ok(_) if only_try => (
-                                name,
-                                Code::InvalidRequest,
-                                Some("validate_only is not supported".to_owned()),
-                            ),
-                            Ok(body) => kafka.create(&cx, name, body).await,
-                        };
-                        let made = kafka.service.topic_to_describe(&cx, &changed.0);
-                        all.push((changed, made.map(|topic| topic.id.0).unwrap_or_default()));
-                    }
-                    admin::created(&mut to, v, &all);
-                    Some(to.finish())
-                }
-                .boxed()
+    pub(super) fn describe_groups(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let names: Vec<String> = admin::describe_groups(request)?.into_iter().map(str::to_owned).collect();
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
+            let mut all = Vec::with_capacity(names.len());
+            for name in names {
+                all.push(described(&service, &cx, name).await);
             }
-            _ => {
-                let names: Vec<(String, bool)> = admin::delete_topics(request)?
-                    .into_iter()
-                    .map(|(name, repeated)| (name.to_owned(), repeated))
-                    .collect();
-                async move {
-                    let mut all = Vec::with_capacity(names.len());
-                    for (name, repeated) in names {
-                        all.push(if repeated {
-                            (name, Code::InvalidRequest, Some(REPEATED.to_owned()))
-                        } else {
-                            kafka.delete(&cx, name).await
-                        });
-                    }
-                    admin::deleted(&mut to, v, &all);
-                    Some(to.finish())
-                }
-                .boxed()
-            }
-        })
+            admin::described(&mut to, v, &all);
+            to
+        }))
+    }
+
+    pub(super) fn describe_configs(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+        let all: Vec<_> = admin::describe_configs(request)?.into_iter().map(|of| self.settings(of)).collect();
+        Ok(now(to, |to| admin::configs(to, v, &all)))
     }
 
     fn settings(&self, (kind, name): (i8, &str)) -> Settings {
@@ -221,48 +192,46 @@ impl Conversation {
     }
 }
 
-impl Kafka {
-    async fn create(&self, cx: &Context, name: String, body: Value) -> Changed {
-        let request = match serde_json::from_value(body) {
-            Ok(request) => request,
-            Err(error) => return (name, Code::InvalidRequest, Some(error.to_string())),
-        };
-        match self.service.create_topic(cx, request, deadline()).await {
-            Ok(Applied { created: true, .. }) => (name, Code::None, None),
-            Ok(_) => (name, Code::TopicAlreadyExists, Some("the topic exists".to_owned())),
-            Err(error) => refused(name, &error),
-        }
+async fn create(service: &Service, cx: &Context, name: String, body: Value) -> Changed {
+    let request = match serde_json::from_value(body) {
+        Ok(request) => request,
+        Err(error) => return (name, Code::InvalidRequest, Some(error.to_string())),
+    };
+    match service.create_topic(cx, request, deadline()).await {
+        Ok(Applied { created: true, .. }) => (name, Code::None, None),
+        Ok(_) => (name, Code::TopicAlreadyExists, Some("the topic exists".to_owned())),
+        Err(error) => refused(name, &error),
     }
+}
 
-    async fn delete(&self, cx: &Context, name: String) -> Changed {
-        let change = match TopicName::try_from(name.as_str()) {
-            Ok(valid) => Change::topic(valid, None, TopicChange::Delete { if_empty: false }),
-            Err(invalid) => return (name, Code::UnknownTopicOrPartition, Some(invalid.to_string())),
-        };
-        match self.service.change(cx, change, deadline()).await {
-            Ok(_) => (name, Code::None, None),
-            Err(error) => refused(name, &error),
-        }
+async fn delete(service: &Service, cx: &Context, name: String) -> Changed {
+    let change = match TopicName::try_from(name.as_str()) {
+        Ok(valid) => Change::topic(valid, None, TopicChange::Delete { if_empty: false }),
+        Err(invalid) => return (name, Code::UnknownTopicOrPartition, Some(invalid.to_string())),
+    };
+    match service.change(cx, change, deadline()).await {
+        Ok(_) => (name, Code::None, None),
+        Err(error) => refused(name, &error),
     }
+}
 
-    async fn described(&self, cx: &Context, name: String) -> Group {
-        let refused = |code, name| Group { name, code, members: Vec::new() };
-        let (described, image) = match self.service.group_state(cx, &name).await {
-            Ok((Some(described), image)) => (described, image),
-            // Kafka's tools take it for one that is gone.
-            Ok((None, _)) => return refused(Code::None, name),
-            Err(Refused::Member(_)) => return refused(Code::CoordinatorNotAvailable, name),
-            Err(error) => return refused(member_code(error), name),
-        };
-        let members = described.members.into_iter().map(|member| {
-            let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-            for (topic, partition) in member.assigned {
-                if let (Some(entry), Ok(partition)) = (image.topics.get(&topic), i32::try_from(partition)) {
-                    topics.entry(entry.name.to_string()).or_default().push(partition);
-                }
+async fn described(service: &Service, cx: &Context, name: String) -> Group {
+    let refused = |code, name| Group { name, code, members: Vec::new() };
+    let (described, image) = match service.group_state(cx, &name).await {
+        Ok((Some(described), image)) => (described, image),
+        // Kafka's tools take it for one that is gone.
+        Ok((None, _)) => return refused(Code::None, name),
+        Err(Refused::Member(_)) => return refused(Code::CoordinatorNotAvailable, name),
+        Err(error) => return refused(member_code(error), name),
+    };
+    let members = described.members.into_iter().map(|member| {
+        let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+        for (topic, partition) in member.assigned {
+            if let (Some(entry), Ok(partition)) = (image.topics.get(&topic), i32::try_from(partition)) {
+                topics.entry(entry.name.to_string()).or_default().push(partition);
             }
-            (member.consumer.to_string(), topics.into_iter().collect())
-        });
-        Group { name, code: Code::None, members: members.collect() }
-    }
+        }
+        (member.consumer.to_string(), topics.into_iter().collect())
+    });
+    Group { name, code: Code::None, members: members.collect() }
 }

@@ -1,6 +1,6 @@
 //! Records for Kafka's clients, and where partitions begin and end.
 
-use super::{Answer, Conversation, Ended, Reply, each, millis, topic_code};
+use super::{Begun, Conversation, Ended, Reply, deferred, each, millis, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::fetch::{Cursor, Reading};
@@ -44,7 +44,7 @@ impl Conversation {
             wanted.push((at, from));
             Ok(())
         });
-        let (service, cx, until) = (self.kafka.service.clone(), self.cx.clone(), Instant::now() + wait);
+        let ((service, cx), until) = (self.caller(), Instant::now() + wait);
         let only_here = self.kafka.outside.is_none();
         let reply = async move {
             let (fetched, lease) =
@@ -61,16 +61,11 @@ impl Conversation {
     }
 
     /// Answers where the records of former leaders end, by which readers see whether theirs were replaced.
-    pub(super) fn epoch_ends(
-        &self,
-        request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
-    ) -> Result<Answer, Ended> {
+    pub(super) fn epoch_ends(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::epoch_ends(request, v)?;
         let wanted = each(wanted, |name, index, epoch| (self.place(name, index), epoch));
-        let (service, cx) = (self.kafka.service.clone(), self.cx.clone());
-        Ok(async move {
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
             let end = async |place: Place, epoch: i32| {
                 let ((topic, at), epoch) = (place?, LeaderEpoch(u32::try_from(epoch).unwrap_or_default()));
                 let found = service.epoch_end(&cx, &topic, at, epoch).await;
@@ -86,26 +81,19 @@ impl Conversation {
                 all.push((name, ends));
             }
             answers::epoch_ends(&mut to, &all);
-            Some(to.finish())
-        }
-        .boxed())
+            to
+        }))
     }
 
     /// Answers where partitions begin and end, or which record was the first of a time.
-    pub(super) fn list_offsets(
-        &self,
-        request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
-    ) -> Result<Answer, Ended> {
+    pub(super) fn list_offsets(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = requests::list_offsets(request, v)?;
         let wanted = each(wanted, |name, index, time| match time {
             Some(time) => (self.place(name, index), time),
             None => (Err(Code::InvalidRequest), 0),
         });
-        let (service, cx, only_here) =
-            (self.kafka.service.clone(), self.cx.clone(), self.kafka.outside.is_none());
-        Ok(async move {
+        let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
+        Ok(deferred(async move {
             let mut all = Vec::with_capacity(wanted.len());
             for (name, partitions) in wanted {
                 let found = partitions.into_iter().map(async |(index, (place, time))| {
@@ -114,9 +102,8 @@ impl Conversation {
                 all.push((name, join_all(found).await));
             }
             answers::list_offsets(&mut to, v, &all);
-            Some(to.finish())
-        }
-        .boxed())
+            to
+        }))
     }
 }
 

@@ -1,7 +1,6 @@
 //! How much room the replicas of this broker take, by which Kafka's interfaces see that it is there.
 
-use super::{Answer, Conversation, Ended};
-use futures::FutureExt;
+use super::{Begun, Conversation, deferred};
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::admin::{self, LogDir};
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -9,12 +8,12 @@ use std::collections::BTreeMap;
 
 impl Conversation {
     /// Returns what answers with the sizes of the replicas here.
-    pub(super) fn log_dirs(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Result<Answer, Ended> {
+    pub(super) fn log_dirs(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let wanted = admin::describe_log_dirs(request)?;
         let wanted: Option<BTreeMap<String, Vec<i32>>> =
             wanted.map(|all| all.into_iter().map(|(name, of)| (name.to_owned(), of)).collect());
-        let (service, cx) = (self.kafka.service.clone(), self.cx.clone());
-        Ok(async move {
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
             let sizes = service.replica_sizes(&cx).await;
             let code = if sizes.is_ok() { Code::None } else { Code::KafkaStorageError };
             let mut topics: BTreeMap<String, Vec<(i32, u64)>> = BTreeMap::new();
@@ -26,8 +25,7 @@ impl Conversation {
             }
             let (topics, (total_bytes, free_bytes)) = (topics.into_iter().collect(), service.volume_bytes());
             admin::log_dirs(&mut to, v, &LogDir { code, topics, total_bytes, free_bytes });
-            Some(to.finish())
-        }
-        .boxed())
+            to
+        }))
     }
 }

@@ -1,10 +1,10 @@
 //! Where brokers and leaders are.
 
-use super::{Conversation, Kafka, outside, topic_code};
+use super::{Begun, Conversation, Kafka, now, outside, topic_code};
 use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId};
 use pubsub_core::kafka::answers::{Metadata, Node, PartitionMetadata, TopicMetadata};
-use pubsub_core::kafka::codec::{Malformed, Reader, Writer};
+use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Code, requests};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +25,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(20);
 impl Kafka {
     /// Waits, soon after the start, until it is known where all live brokers speak Kafka's protocol: a client that is told of one
     /// alone is lost with it.
-    pub(super) async fn know_all(&self) {
+    async fn know_all(&self) {
         while self.started.elapsed() < LEARN_WITHIN && !self.knows_all() {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -41,15 +41,11 @@ impl Kafka {
 
 impl Conversation {
     /// Describes topics, and the brokers that speak Kafka.
-    pub(super) fn metadata(
-        &self,
-        request: &mut Reader<'_>,
-        to: &mut Writer,
-        v: i16,
-    ) -> Result<(), Malformed> {
+    pub(super) async fn metadata(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+        self.kafka.know_all().await;
         let wanted = requests::metadata(request, v)?;
         let nodes = self.nodes();
-        let image = self.image();
+        let image = self.kafka.service.current_image();
         let controller = image.as_ref().and(self.kafka.service.controller());
         let topics = match (&image, wanted) {
             (None, _) => Vec::new(),
@@ -71,8 +67,7 @@ impl Conversation {
         if let Some(node) = &self.kafka.outside {
             outside::as_only(node, &mut described);
         }
-        described.write(to, v);
-        Ok(())
+        Ok(now(to, |to| described.write(to, v)))
     }
 
     /// Returns the brokers whose address for Kafka's clients is known.

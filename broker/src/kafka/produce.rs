@@ -1,7 +1,7 @@
 //! Records of Kafka's clients. What comes first is appended first, also while earlier records wait for their acknowledgement.
 
 use super::outside::is_early;
-use super::{Answer, Conversation, Ended, Kafka, millis, ready, topic_code};
+use super::{Answer, Begun, Conversation, Kafka, millis, now, topic_code};
 use crate::service::error::ServiceError;
 use crate::service::publish::Appending;
 use crate::service::topics::Topic;
@@ -55,21 +55,16 @@ fn failed(error: &ServiceError) -> Produced {
 }
 
 /// Gives an idempotent producer its id.
-pub(super) fn init(transactional_id: Option<&str>, to: &mut Writer) {
-    if transactional_id.is_some() {
-        return answers::init_producer_id(to, Code::InvalidRequest, -1);
-    }
-    answers::init_producer_id(to, Code::None, rand::random::<i64>() & i64::MAX);
+pub(super) fn init(transactional_id: Option<&str>, to: Writer) -> Answer {
+    now(to, |to| match transactional_id {
+        Some(_) => answers::init_producer_id(to, Code::InvalidRequest, -1),
+        None => answers::init_producer_id(to, Code::None, rand::random::<i64>() & i64::MAX),
+    })
 }
 
 impl Conversation {
     /// Hands records over in their order, and returns what waits for their acknowledgement.
-    pub(super) async fn produce(
-        &mut self,
-        request: &mut Reader<'_>,
-        mut to: Writer,
-        v: i16,
-    ) -> Result<Answer, Ended> {
+    pub(super) async fn produce(&mut self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let asked = requests::Produce::read(request)?;
         let acks = match asked.acks {
             -1 => Some(Acks::All),
@@ -106,7 +101,7 @@ impl Conversation {
                 return None;
             }
             answers::produce(&mut to, v, &all);
-            ready(to).await
+            Some(to.finish())
         }
         .boxed())
     }

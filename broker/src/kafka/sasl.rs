@@ -1,6 +1,6 @@
 //! Who a Kafka client is: it shows the same tokens as everybody else, as the password of PLAIN or as OAUTHBEARER has it.
 
-use super::{Conversation, Ended};
+use super::{Answer, Begun, Conversation, Ended, now};
 use crate::auth::Denied;
 use crate::service::error::ServiceError;
 use pubsub_core::kafka::codec::Writer;
@@ -19,10 +19,10 @@ pub(super) fn login_deadline() -> Instant {
 }
 
 /// Says how somebody may tell who he is.
-pub(super) fn handshake(wanted: &str, to: &mut Writer) {
+pub(super) fn handshake(wanted: &str, to: Writer) -> Answer {
     let known = [PLAIN, OAUTHBEARER].contains(&wanted);
     let code = if known { Code::None } else { Code::UnsupportedSaslMechanism };
-    answers::sasl_handshake(to, code, &[PLAIN, OAUTHBEARER]);
+    now(to, |to| answers::sasl_handshake(to, code, &[PLAIN, OAUTHBEARER]))
 }
 
 impl Conversation {
@@ -30,21 +30,20 @@ impl Conversation {
     ///
     /// # Errors
     /// [`Ended::Undecided`] while the token can't be checked: SASL has no error that clients retry.
-    pub(super) fn authenticate(&mut self, token: Option<&str>, to: &mut Writer, v: i16) -> Result<(), Ended> {
-        self.cx.principal = self.kafka.service.access().who(token, Some(self.via));
+    pub(super) fn authenticate(&mut self, token: Option<&str>, to: Writer, v: i16) -> Begun {
+        self.cx.principal = self.kafka.service.access().who(token, self.cx.via);
         let known = self.cx.principal.is_known();
         self.cx.audit("login", "cluster", known.clone().err().map(ServiceError::from).as_ref());
         match known {
             Ok(()) => {
                 self.login_deadline = None;
-                answers::sasl_authenticate(to, v, Ok(self.cx.principal.left_ms()));
+                Ok(now(to, |to| answers::sasl_authenticate(to, v, Ok(self.cx.principal.left_ms()))))
             }
-            Err(Denied::Undecided) => return Err(Ended::Undecided),
+            Err(Denied::Undecided) => Err(Ended::Undecided),
             Err(denied) => {
                 self.login_deadline.get_or_insert_with(login_deadline);
-                answers::sasl_authenticate(to, v, Err(&denied.to_string()));
+                Ok(now(to, |to| answers::sasl_authenticate(to, v, Err(&denied.to_string()))))
             }
         }
-        Ok(())
     }
 }
