@@ -4,6 +4,7 @@
 pub(crate) mod session;
 
 use crate::auth::Principal;
+use crate::http::serve::call::header_text;
 use crate::http::serve::query::{Query, decode};
 use crate::service::authorization::Requires;
 use crate::service::context::Context;
@@ -27,29 +28,14 @@ fn requires(method: &Method, route: &str) -> Option<Requires> {
         ("POST", route) if route.starts_with("/topics/{topic}/import") => Requires::Import,
         ("GET", "/export/progress" | "/export/delayed") => Requires::Token,
         ("GET", "/replicas/{topic}" | "/admin/topics/{name}") => Requires::DescribeTopic,
-        (
-            "POST",
-            "/subscribe"
-            | "/unsubscribe"
-            | "/commit"
-            | "/take"
-            | "/ack"
-            | "/admin/topics"
-            | "/admin/topics:batch",
-        ) => Requires::Token,
+        ("POST", "/subscribe" | "/unsubscribe" | "/commit" | "/take" | "/ack") => Requires::Token,
+        ("POST", "/admin/topics" | "/admin/topics:batch") => Requires::Token,
         ("GET", "/groups" | "/metadata" | "/admin/isr" | "/admin/topics") => Requires::Token,
         ("GET", "/groups/{group}") => Requires::UseGroup,
         ("DELETE" | "PATCH", "/groups/{group}") | ("POST", "/groups/{group}/reset") => Requires::ManageGroup,
         ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => Requires::Token,
-        (
-            "GET",
-            "/admin/overview"
-            | "/admin/events"
-            | "/admin/brokers/{broker}/load"
-            | "/stats"
-            | "/metrics"
-            | "/healthz/cluster",
-        ) => Requires::Monitor,
+        ("GET", "/admin/overview" | "/admin/events" | "/admin/brokers/{broker}/load") => Requires::Monitor,
+        ("GET", "/stats" | "/metrics" | "/healthz/cluster") => Requires::Monitor,
         (_, route) if route.starts_with("/admin/topics/{name}") => Requires::ManageTopic,
         _ => Requires::Administrator,
     })
@@ -57,13 +43,10 @@ fn requires(method: &Method, route: &str) -> Option<Requires> {
 
 /// Returns the token that a request has: in its header, or in the cookie that [`session`] sets, for pages that can't send headers.
 pub(crate) fn token(headers: &HeaderMap) -> Option<&str> {
-    let bearer = |text: &str| {
-        let (kind, token) = text.split_once(' ')?;
-        kind.eq_ignore_ascii_case("bearer").then(|| token.trim().len()).map(|_| ())
-    };
-    let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-    if let Some(text) = given.filter(|text| bearer(text).is_some()) {
-        return text.split_once(' ').map(|(_, token)| token.trim());
+    if let Some((kind, token)) = header_text(headers, header::AUTHORIZATION).split_once(' ')
+        && kind.eq_ignore_ascii_case("bearer")
+    {
+        return Some(token.trim());
     }
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));

@@ -3,7 +3,6 @@
 
 pub(crate) mod batch;
 pub(crate) mod brokers;
-
 pub(crate) mod create;
 pub(crate) mod describe;
 pub(crate) mod events;
@@ -13,13 +12,12 @@ pub(crate) mod overview;
 pub(crate) mod remove;
 pub(crate) mod replicas;
 
-use crate::http::serve::call::Whole;
 use crate::http::serve::query::Query;
-use crate::http::serve::{App, Call, Segments};
+use crate::http::serve::{App, Segments, Whole};
 use crate::service::admin::changeable;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{FromRequest, Request, State};
 use axum::response::{IntoResponse, Response};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, BrokerId, TopicName};
@@ -39,56 +37,60 @@ fn deadline(query: &mut Query<'_>, call: &Whole) -> Instant {
     Instant::now() + Duration::from_millis(ms)
 }
 
-/// Takes a request that has no parameters but its patience.
-async fn bare(call: Call) -> ServiceResult<(Whole, Instant)> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    query.finish()?;
-    Ok((whole, deadline))
+/// A request for a change, with the parameters that all of them have. A route that has no others extracts it.
+pub(crate) struct Admin {
+    app: App,
+    whole: Whole,
+    deadline: Instant,
+    /// The controller refuses a change of a topic that has another owner.
+    owner_uid: Option<String>,
 }
 
-/// Takes a change of a topic that has no parameters of its own.
-async fn bare_of_topic(call: Call) -> ServiceResult<(Whole, Instant, Meant)> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    let meant = Meant::of(&query);
-    query.finish()?;
-    Ok((whole, deadline, meant))
+impl FromRequest<App> for Admin {
+    type Rejection = ServiceError;
+
+    async fn from_request(request: Request, app: &App) -> ServiceResult<Self> {
+        Ok(Self::with(app.clone(), Whole::from_request(request, app).await?, |_| ())?.0)
+    }
 }
 
-/// For which owner of its topic a change is meant, if it says so.
-struct Meant(Option<String>);
-
-impl Meant {
-    fn of(query: &Query<'_>) -> Self {
-        Self(query.text("owner_uid").map(str::to_owned))
+impl Admin {
+    /// Reads the common parameters and the route's `own`, and reports their faults together.
+    fn with<T>(app: App, whole: Whole, own: impl FnOnce(&mut Query<'_>) -> T) -> ServiceResult<(Self, T)> {
+        let mut query = whole.query();
+        let (deadline, own) = (deadline(&mut query, &whole), own(&mut query));
+        let owner_uid = query.text("owner_uid").map(str::to_owned);
+        query.finish()?;
+        Ok((Self { app, whole, deadline, owner_uid }, own))
     }
 
-    /// Makes a change that the controller refuses if the topic has another owner.
-    async fn change(
+    async fn change(&self, change: Change) -> ServiceResult<(Applied, Arc<Image>)> {
+        self.app.change(&self.whole.cx, change, self.deadline).await
+    }
+
+    async fn change_topic(
         &self,
-        app: &App,
-        whole: &Whole,
         name: &TopicName,
         change: TopicChange,
-        deadline: Instant,
     ) -> ServiceResult<(Applied, Arc<Image>)> {
-        app.change(&whole.cx, Change::topic(name.clone(), self.0.clone(), change), deadline).await
+        self.change(Change::topic(name.clone(), self.owner_uid.clone(), change)).await
+    }
+
+    /// Changes a topic, and describes it as the change left it.
+    async fn described(
+        &self,
+        name: &TopicName,
+        change: TopicChange,
+    ) -> ServiceResult<(At, TopicDescription)> {
+        let (applied, image) = self.change_topic(name, change).await?;
+        let entry = image.topics.get(&applied.topic).ok_or_else(|| topic_not_found(name.as_str()))?;
+        Ok((applied.at, crate::service::describe::describe(&self.app, &image, applied.topic, entry)))
     }
 }
 
 pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
-    let fault = |_| {
-        ServiceError::field(
-            "int_parsing",
-            &["path", "broker"],
-            "use a numeric broker id, as \
-        listed by GET /admin/brokers",
-        )
-    };
-    Ok(BrokerId(text.parse().map_err(fault)?))
+    let msg = "use a numeric broker id, as listed by GET /admin/brokers";
+    text.parse().map(BrokerId).map_err(|_| ServiceError::field("int_parsing", &["path", "broker"], msg))
 }
 
 /// Changes a topic's settings, or adds partitions.
@@ -107,44 +109,20 @@ pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: a required broker cannot accept replicas now; TOPIC_OWNED: the topic has another \
             owner; TOO_FEW_BROKERS", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
 pub(crate) async fn alter(
     State(app): State<App>,
     Segments(name): Segments<String>,
-    call: Call,
+    whole: Whole,
 ) -> ServiceResult<Response> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    let meant = Meant::of(&query);
-    let take_ownership = query.flag("take_ownership");
-    query.finish()?;
-    let request: AlterTopicRequest = whole.json()?;
-
+    let (admin, take_ownership) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
+    let settings: AlterTopicRequest = admin.whole.json()?;
     let name = changeable(name, "path")?;
-
     // Not the image of the last attempt: an earlier one may have made the change.
-    let before = app.topic(&whole.cx, name.as_str()).await.ok().map(|topic| topic.entry);
-    let change = TopicChange::Alter { settings: request, take_ownership };
-    let changed = meant.change(&app, &whole, &name, change, deadline).await?;
-    described_as(&app, &name, changed, |topic| TopicAltered::new(before.as_deref(), topic))
-}
-
-/// Responds with the topic as a change left it.
-fn described(app: &App, name: &TopicName, changed: (Applied, Arc<Image>)) -> ServiceResult<Response> {
-    described_as(app, name, changed, std::convert::identity)
-}
-
-fn described_as<T: serde::Serialize>(
-    app: &App,
-    name: &TopicName,
-    (applied, image): (Applied, Arc<Image>),
-    body: impl FnOnce(TopicDescription) -> T,
-) -> ServiceResult<Response> {
-    let entry = image.topics.get(&applied.topic).ok_or_else(|| topic_not_found(name.as_str()))?;
-    Ok(answer(applied.at, body(crate::service::describe::describe(app, &image, applied.topic, entry))))
+    let before = admin.app.topic(&admin.whole.cx, name.as_str()).await.ok().map(|topic| topic.entry);
+    let (at, topic) = admin.described(&name, TopicChange::Alter { settings, take_ownership }).await?;
+    Ok(answer(at, TopicAltered::new(before.as_deref(), topic)))
 }
 
 /// Responds to a change, and names the first image that has it.

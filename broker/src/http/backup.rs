@@ -1,29 +1,187 @@
 //! Routes for `pubsub backup` and `pubsub restore`.
 
-pub(crate) mod delayed;
-pub(crate) mod progress;
-pub(crate) mod records;
-
-use crate::http::serve::App;
-use crate::http::serve::call::Whole;
-use crate::http::serve::query::Query;
+use crate::http::serve::leased::leased;
+use crate::http::serve::{App, Segments, Whole};
+use crate::service::backup;
 use crate::service::error::ServiceResult;
-use axum::Router;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use pubsub_core::backup::CURSOR_MAX;
+use axum::{Json, Router};
+use http::HeaderValue;
+use pubsub_core::backup::{
+    CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress, ProgressPage,
+};
+use pubsub_core::ids::Offset;
+use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END_HEADER};
+use pubsub_core::wire::error::Problem;
+use serde_json::{Value, json};
 
 pub(super) fn routes() -> Router<App> {
     Router::new()
-        .route("/topics/{topic}/export", get(records::export_records))
-        .route("/topics/{topic}/import", post(records::import_records))
-        .route("/topics/{topic}/import/progress", post(progress::import_progress))
-        .route("/topics/{topic}/import/delayed", post(delayed::import_delayed))
-        .route("/export/progress", get(progress::export_progress))
-        .route("/export/delayed", get(delayed::export_delayed))
+        .route("/topics/{topic}/export", get(export_records))
+        .route("/topics/{topic}/import", post(import_records))
+        .route("/topics/{topic}/import/progress", post(import_progress))
+        .route("/topics/{topic}/import/delayed", post(import_delayed))
+        .route("/export/progress", get(export_progress))
+        .route("/export/delayed", get(export_delayed))
+}
+
+/// Exports a partition's committed batches as they are stored, for a backup.
+#[utoipa::path(
+    get, path = "/topics/{topic}/export", tag = "backup",
+    params(
+        ("topic" = String, Path, description = "The topic's name"),
+        ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
+        ("from" = Option<u64>, Query, minimum = 0, description = "Start with the batch that contains this offset; default 0"),
+    ),
+    responses(
+        (status = 200, description = "Up to about 4 MiB of batches. To get the next page, pass the \
+            `X-Pubsub-Next-Offset` response header as `from`",
+         content((Vec<u8> = "application/vnd.pubsub.batch"))),
+        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or a broker still runs an older \
+            release", body = Problem),
+        (status = 500, description = "CORRUPT_RECORD", body = Problem),
+        (status = 503, description = "OVERLOADED", body = Problem),
+    )
+)]
+pub(crate) async fn export_records(
+    State(app): State<App>,
+    Segments(name): Segments<String>,
+    call: Whole,
+) -> ServiceResult<Response> {
+    let mut query = call.query();
+    let partition = query.number("partition", 0, u32::MAX);
+    let from = query.number("from", 0, Offset::MAX).unwrap_or(0);
+    query.finish()?;
+    let (head, body, lease) = backup::records::export(&app, &call.cx, &name, partition, from).await?;
+    let offsets = [
+        (LOG_START_HEADER, head.log_start),
+        (NEXT_OFFSET_HEADER, head.next),
+        (HIGH_WATERMARK_HEADER, head.high_watermark),
+        (LOG_END_HEADER, head.log_end),
+    ];
+    let offsets = offsets.map(|(name, offset)| (name, HeaderValue::from(offset)));
+    Ok((offsets, leased(lease, BATCH_MEDIA_TYPE, body.into())).into_response())
+}
+
+/// Imports exported batches with their offsets and timestamps.
+///
+/// For retention, the age of the records is measured from the time of the import. If the request has no
+/// batches and the partition is empty, the partition's start offset moves to `end`.
+#[utoipa::path(
+    post, path = "/topics/{topic}/import", tag = "backup",
+    params(
+        ("topic" = String, Path, description = "The topic's name"),
+        ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
+        ("from" = Option<u64>, Query, minimum = 0, description = "The offset at which the partition's log \
+            must end before this import; default 0"),
+        ("end" = Option<u64>, Query, minimum = 0, description = "The log end offset after the import; default: the end of the last batch"),
+    ),
+    request_body(content((Vec<u8> = "application/vnd.pubsub.batch"))),
+    responses(
+        (status = 200, description = "The batches are committed. Pass the returned `log_end` as `from` in \
+            the next request", body = Value),
+        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
+        (status = 412, description = "UNEXPECTED_END", body = Problem),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
+            upgraded", body = Problem),
+        (status = 503, description = "NOT_ENOUGH_REPLICAS, OVERLOADED, BROKER_UNREACHABLE", body = Problem),
+        (status = 504, description = "COMMIT_TIMEOUT", body = Problem),
+        (status = 507, description = "STORAGE_FULL", body = Problem),
+    )
+)]
+pub(crate) async fn import_records(
+    State(app): State<App>,
+    Segments(name): Segments<String>,
+    call: Whole,
+) -> ServiceResult<Response> {
+    let mut query = call.query();
+    let partition = query.number("partition", 0, u32::MAX);
+    let from = query.number("from", 0, Offset::MAX).unwrap_or(0);
+    let end = query.number("end", 0, Offset::MAX);
+    query.finish()?;
+    let (partition, log_end) =
+        backup::records::import(&app, &call.cx, (&name, partition), (from, end), call.body.clone()).await?;
+    Ok(Json(json!({"topic": name, "partition": partition, "log_end": log_end})).into_response())
+}
+
+/// Exports the committed offsets and acknowledged jobs of the topics and groups that the caller may read.
+#[utoipa::path(
+    get, path = "/export/progress", tag = "backup",
+    params(("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
+        value from the previous response")),
+    responses((status = 200, description = "One page", body = ProgressPage))
+)]
+pub(crate) async fn export_progress(
+    State(app): State<App>,
+    call: Whole,
+) -> ServiceResult<Json<ProgressPage>> {
+    backup::progress::export(&app, &call.cx, cursor(&call)?).await.map(Json)
+}
+
+/// Imports the exported progress (committed offset and acknowledged jobs) of a group or consumer.
+///
+/// An import only moves the group or consumer forward, never back.
+#[utoipa::path(
+    post, path = "/topics/{topic}/import/progress", tag = "backup", request_body = Progress,
+    params(("topic" = String, Path, description = "The topic's name")),
+    responses(
+        (status = 200, description = "Committed", body = Value),
+        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
+        (status = 409, description = "GROUP_NOT_EMPTY", body = Problem),
+        (status = 422, description = "OFFSET_OUT_OF_RANGE; UNSUPPORTED: the topic is internal, or the \
+            cluster is not fully upgraded", body = Problem),
+    )
+)]
+pub(crate) async fn import_progress(
+    State(app): State<App>,
+    Segments(name): Segments<String>,
+    call: Whole,
+) -> ServiceResult<Json<Value>> {
+    backup::progress::import(&app, &call.cx, &name, || call.json()).await?;
+    Ok(Json(json!({"status": "ok"})))
+}
+
+/// Exports the delayed records of the topics that the caller may read.
+#[utoipa::path(
+    get, path = "/export/delayed", tag = "backup",
+    params(("cursor" = Option<u64>, Query, minimum = 0, description = "To get the next page, pass the `next` \
+        value from the previous response")),
+    responses((status = 200, description = "One page", body = DelayedPage))
+)]
+pub(crate) async fn export_delayed(State(app): State<App>, call: Whole) -> ServiceResult<Json<DelayedPage>> {
+    backup::delayed::export(&app, &call.cx, cursor(&call)?).await.map(Json)
+}
+
+/// Imports delayed records. Each record keeps its original delivery time.
+#[utoipa::path(
+    post, path = "/topics/{topic}/import/delayed", tag = "backup", request_body = DelayedImport,
+    params(("topic" = String, Path, description = "The topic's name")),
+    responses(
+        (status = 200, description = "The records were imported, by this request or by an earlier \
+            attempt", body = Value),
+        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
+        (status = 409, description = "OUT_OF_ORDER", body = Problem),
+        (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
+            upgraded", body = Problem),
+        (status = 503, description = "NOT_ENOUGH_REPLICAS, OVERLOADED, BROKER_UNREACHABLE", body = Problem),
+        (status = 504, description = "COMMIT_TIMEOUT", body = Problem),
+        (status = 507, description = "STORAGE_FULL", body = Problem),
+    )
+)]
+pub(crate) async fn import_delayed(
+    State(app): State<App>,
+    Segments(name): Segments<String>,
+    call: Whole,
+) -> ServiceResult<Json<Value>> {
+    backup::delayed::import(&app, &call.cx, &name, || call.json()).await?;
+    Ok(Json(json!({"status": "ok"})))
 }
 
 fn cursor(call: &Whole) -> ServiceResult<u64> {
-    let mut query = Query::parse(call.uri.query());
+    let mut query = call.query();
     let cursor = query.number("cursor", 0, CURSOR_MAX).unwrap_or(0);
     query.finish().map(|()| cursor)
 }

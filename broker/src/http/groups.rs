@@ -2,7 +2,7 @@
 
 pub(crate) mod reset;
 
-use crate::http::serve::{App, Call, Segments};
+use crate::http::serve::{App, Call, Segments, Whole};
 use crate::service::error::ServiceResult;
 use crate::service::groups;
 use axum::Json;
@@ -21,11 +21,9 @@ use pubsub_core::wire::error::Problem;
         (status = 400, description = "CONSUMER_REQUIRED", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "GROUP_BUSY, MEMBER_FENCED", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn subscribe(State(app): State<App>, call: Call) -> ServiceResult<Json<Subscribed>> {
-    let whole = call.body().await?;
+pub(crate) async fn subscribe(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Subscribed>> {
     groups::subscribe(&app, &whole.cx, whole.json()?).await.map(Json)
 }
 
@@ -35,11 +33,9 @@ pub(crate) async fn subscribe(State(app): State<App>, call: Call) -> ServiceResu
     responses(
         (status = 200, description = "The member has left, or was not in the group", body = Unsubscribed),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn unsubscribe(State(app): State<App>, call: Call) -> ServiceResult<Json<Unsubscribed>> {
-    let whole = call.body().await?;
+pub(crate) async fn unsubscribe(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Unsubscribed>> {
     groups::unsubscribe(&app, &whole.cx, whole.json()?).await.map(Json)
 }
 
@@ -56,8 +52,7 @@ pub(crate) async fn unsubscribe(State(app): State<App>, call: Call) -> ServiceRe
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn commit(State(app): State<App>, call: Call) -> ServiceResult<Json<Committed>> {
-    let whole = call.body().await?;
+pub(crate) async fn commit(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Committed>> {
     groups::commit(&app, &whole.cx, whole.json()?).await.map(Json)
 }
 

@@ -1,17 +1,16 @@
 //! For those who run brokers: probes, counters, metrics.
 
 use crate::http::admin::overview::Health;
-use crate::http::serve::call::accepts;
-use crate::http::serve::query::Query;
+use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::{App, Call};
+use crate::service::describe::followers;
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header};
 use pubsub_core::control::Risks;
-use pubsub_core::control::image::Image;
-
+use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::wire::metrics::negotiated;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -64,10 +63,8 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
     let image = app.current_image();
     let ids: Vec<_> = image.iter().flat_map(|image| image.brokers.keys().copied()).collect();
     let mut metrics = serde_json::to_value(status.counters).expect("plain numbers");
-    if let Some(metrics) = metrics.as_object_mut() {
-        metrics.insert("coordinator_changes".to_owned(), status.counters.controller_changes.into());
-        metrics.insert("last_election_duration_ms".to_owned(), status.counters.last_election_ms.into());
-    }
+    metrics["coordinator_changes"] = status.counters.controller_changes.into();
+    metrics["last_election_duration_ms"] = status.counters.last_election_ms.into();
     let election = json!({
         "current_leader": status.controller,
         "is_leader": status.leading,
@@ -80,23 +77,17 @@ pub(crate) async fn stats(State(app): State<App>, call: Call) -> ServiceResult<J
     let streams = json!({ "records": app.record_streams.taken(), "events": app.event_streams.taken() });
     let mut body =
         json!({ "broker_id": app.id, "timestamp": unix_seconds(), "election": election, "streams": streams });
-    if let (Value::Object(body), Value::Object(more)) = (&mut body, monitor.stats()) {
-        for (name, value) in more {
-            body.entry(name).or_insert(value);
-        }
-        let gossip = body.entry("gossip").or_insert_with(|| json!({}));
-        if let Some(gossip) = gossip.as_object_mut() {
-            for (name, value) in gossip_view(&monitor.gossip()) {
-                gossip.entry(name).or_insert(value);
-            }
-        }
-        let replication = body.entry("replication").or_insert_with(|| json!({}));
-        if let (Some(replication), Some(image)) = (replication.as_object_mut(), image) {
-            replication.insert("topics_count".to_owned(), visible(&image).count().into());
-            let topics: BTreeMap<_, _> =
-                visible(&image).map(|entry| (entry.name.to_string(), placement(&app, entry))).collect();
-            replication.insert("topics".to_owned(), json!(topics));
-        }
+    for (name, value) in monitor.stats().as_object().into_iter().flatten() {
+        body[name] = value.clone();
+    }
+    for (name, value) in gossip_view(&monitor.gossip()) {
+        body["gossip"][name] = value;
+    }
+    if let Some(image) = image {
+        let topics: BTreeMap<_, _> =
+            visible(&image).map(|entry| (entry.name.to_string(), placement(&app, entry))).collect();
+        body["replication"]["topics_count"] = topics.len().into();
+        body["replication"]["topics"] = json!(topics);
     }
     Ok(Json(body))
 }
@@ -122,17 +113,16 @@ fn gossip_view(gossip: &[Value]) -> BTreeMap<String, Value> {
     all.into_iter().chain(counts).collect()
 }
 
-fn visible(image: &Image) -> impl Iterator<Item = &Arc<pubsub_core::control::image::TopicEntry>> {
+fn visible(image: &Image) -> impl Iterator<Item = &Arc<TopicEntry>> {
     image.topics.values().filter(|entry| !entry.name.is_internal())
 }
 
-fn placement(app: &App, entry: &pubsub_core::control::image::TopicEntry) -> Value {
+fn placement(app: &App, entry: &TopicEntry) -> Value {
     let Some(first) = entry.partitions.first() else { return Value::Null };
-    let followers: Vec<_> = first.replicas.iter().filter(|id| Some(**id) != first.leader).collect();
     json!({
         "owner": first.leader,
         "is_owner": first.leader == Some(app.id),
-        "followers": followers,
+        "followers": followers(first),
         "isr": first.isr,
         "isr_count": first.isr.len(),
         "replica_count": first.replicas.len(),
@@ -153,27 +143,17 @@ fn unix_seconds() -> f64 {
         content((String = "text/plain"), (serde_json::Value = "application/json"))))
 )]
 pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let mut query = Query::parse(call.query());
-    let json = match query.text("format") {
-        Some("json") => true,
-        Some("prometheus" | "text") => false,
-        Some(_) => {
-            query.fault("enum", "format", "use json or prometheus");
-            false
-        }
-        None => accepts(&call.headers, "application/json"),
-    };
+    let mut query = call.query();
+    let formats = [("json", true), ("prometheus", false), ("text", false)];
+    let json = query.choice("format", &formats, "use json or prometheus");
     query.finish()?;
     let monitor = app.monitor(&call.cx)?;
     let leases = monitor.leases().await;
     let led = led(&app);
-    if json {
+    if json.unwrap_or_else(|| accepts(&call.headers, "application/json")) {
         let owned: Vec<_> = led.keys().collect();
-        let gossip = monitor.gossip();
-        return Ok(Json(
-            json!({ "broker_id": app.id, "leases": leases, "owned_topics": owned, "gossip": gossip }),
-        )
-        .into_response());
+        let body = json!({ "broker_id": app.id, "leases": leases, "owned_topics": owned, "gossip": monitor.gossip() });
+        return Ok(Json(body).into_response());
     }
     let mut out = monitor.metrics_text();
     if let Some(end) = out.rfind("# EOF") {
@@ -182,15 +162,14 @@ pub(crate) async fn metrics(State(app): State<App>, call: Call) -> ServiceResult
     write_view(&mut out, &leases, &led, &monitor.gossip());
     write_risks(&mut out, &monitor.status().risks);
     app.requests.write(&mut out);
-    let accept = call.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let (media, out) = negotiated(out, accept);
+    let (media, out) = negotiated(out, header_text(&call.headers, header::ACCEPT));
     Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(media))], out).into_response())
 }
 
 /// Returns how many partitions of each topic this broker leads.
 fn led(app: &App) -> BTreeMap<String, usize> {
     let mut led = BTreeMap::new();
-    for entry in app.current_image().iter().flat_map(|image| visible(image).cloned().collect::<Vec<_>>()) {
+    for entry in app.current_image().iter().flat_map(|image| visible(image)) {
         let count = entry.partitions.iter().filter(|partition| partition.leader == Some(app.id)).count();
         if count > 0 {
             led.insert(entry.name.to_string(), count);
@@ -205,41 +184,27 @@ fn write_view(
     led: &BTreeMap<String, usize>,
     gossip: &[Value],
 ) {
-    out.push_str("# HELP pubsub_partitions_led Partitions of a topic that this broker leads.\n# TYPE pubsub_partitions_led gauge\n");
-    for (topic, count) in led {
-        writeln!(out, "pubsub_partitions_led{{topic=\"{topic}\"}} {count}")
-            .expect("writing to memory can't fail");
-    }
-    out.push_str(
-        "# HELP pubsub_group_leases Topics assigned to members of consumer groups.\n# TYPE pubsub_group_leases gauge\n",
-    );
-    writeln!(out, "pubsub_group_leases {}", leases.len()).expect("writing to memory can't fail");
-    let states = states(gossip);
-    out.push_str(
-        "# HELP pubsub_gossip_members Brokers by state, according to gossip.\n# TYPE pubsub_gossip_members gauge\n",
-    );
-    for (state, count) in states {
-        writeln!(out, "pubsub_gossip_members{{state=\"{state}\"}} {count}")
-            .expect("writing to memory can't fail");
-    }
+    let led = led.iter().map(|(topic, count)| (format!("{{topic=\"{topic}\"}}"), *count));
+    write_gauge(out, "pubsub_partitions_led", "Partitions of a topic that this broker leads", led);
+    let help = "Topics assigned to members of consumer groups";
+    write_gauge(out, "pubsub_group_leases", help, [(String::new(), leases.len())]);
+    let states = states(gossip).into_iter().map(|(state, count)| (format!("{{state=\"{state}\"}}"), count));
+    write_gauge(out, "pubsub_gossip_members", "Brokers by state, according to gossip", states);
 }
 
 fn write_risks(out: &mut String, risks: &Risks) {
+    let help = "Brokers that cannot vote in controller elections because their volume changed";
+    write_gauge(out, "pubsub_brokers_without_vote", help, [(String::new(), risks.without_vote.len())]);
     let sharing = risks.shared_nodes.values().map(Vec::len).sum();
-    for (name, help, count) in [
-        (
-            "pubsub_brokers_without_vote",
-            "Brokers that cannot vote in controller elections because their volume changed",
-            risks.without_vote.len(),
-        ),
-        (
-            "pubsub_voters_sharing_node",
-            "Voters (brokers that elect the controller) that share a node with another voter",
-            sharing,
-        ),
-    ] {
-        writeln!(out, "# HELP {name} {help}.\n# TYPE {name} gauge\n{name} {count}")
-            .expect("writing to memory can't fail");
+    let help = "Voters (brokers that elect the controller) that share a node with another voter";
+    write_gauge(out, "pubsub_voters_sharing_node", help, [(String::new(), sharing)]);
+}
+
+/// Writes a gauge. Each of its series has its labels, with their braces, and its value.
+fn write_gauge(out: &mut String, name: &str, help: &str, series: impl IntoIterator<Item = (String, usize)>) {
+    writeln!(out, "# HELP {name} {help}.\n# TYPE {name} gauge").expect("writing to memory can't fail");
+    for (labels, value) in series {
+        writeln!(out, "{name}{labels} {value}").expect("writing to memory can't fail");
     }
 }
 

@@ -2,16 +2,13 @@
 
 pub(crate) mod call;
 pub(crate) mod cluster_id;
-
 pub(crate) mod dots;
 mod encoding;
 pub(crate) mod error;
-
 pub(crate) mod json;
 pub(crate) mod leased;
 pub(crate) mod names;
 pub(crate) mod origin;
-
 pub(crate) mod query;
 pub(crate) mod requests;
 pub(crate) mod slots;
@@ -20,7 +17,7 @@ pub(crate) mod sse;
 use crate::service::Service;
 use crate::service::memory::Memory;
 use axum::extract::FromRef;
-pub(crate) use call::{Call, Segments};
+pub(crate) use call::{Call, Segments, Whole};
 use pubsub_core::limits::{EVENT_STREAMS_MAX, STREAMS_MAX};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -67,7 +64,6 @@ impl App {
         Self(Arc::new(AppState {
             service,
             requests: requests::Requests::new(),
-
             event_streams: slots::Slots::new(EVENT_STREAMS_MAX, "events"),
             record_streams: slots::Slots::new(STREAMS_MAX, "records"),
         }))

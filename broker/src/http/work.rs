@@ -4,7 +4,7 @@ mod given;
 pub(crate) mod settings;
 
 use crate::http::serve::leased::leased;
-use crate::http::serve::{App, Call};
+use crate::http::serve::{App, Whole};
 use crate::service::error::ServiceResult;
 use crate::service::queue;
 use axum::Json;
@@ -22,11 +22,9 @@ use pubsub_core::wire::work::{AckRequest, Acked, TakeRequest, Taken};
         (status = 409, description = "CONFLICT: the group reads this topic as a consumer group, so it cannot \
             also use the topic as a work queue", body = Problem),
         (status = 422, description = "VALIDATION_FAILED; UNSUPPORTED: a broker still runs an older release", body = Problem),
-        (status = 503, description = "UNAVAILABLE", body = Problem),
     )
 )]
-pub(crate) async fn take(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let whole = call.body().await?;
+pub(crate) async fn take(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {
     let delivery = queue::take(&app, &whole.cx, whole.json()?).await?;
     let body = given::answer(app.id, &delivery);
     Ok(leased(delivery.lease, "application/json", body))
@@ -45,7 +43,6 @@ pub(crate) async fn take(State(app): State<App>, call: Call) -> ServiceResult<Re
         (status = 422, description = "VALIDATION_FAILED; UNSUPPORTED: a broker still runs an older release", body = Problem),
     )
 )]
-pub(crate) async fn ack(State(app): State<App>, call: Call) -> ServiceResult<Json<Acked>> {
-    let whole = call.body().await?;
+pub(crate) async fn ack(State(app): State<App>, whole: Whole) -> ServiceResult<Json<Acked>> {
     queue::ack(&app, &whole.cx, whole.json()?).await.map(Json)
 }

@@ -3,14 +3,12 @@
 use crate::auth::{Denied, Principal};
 use crate::http::serve::Call;
 use crate::http::serve::origin::is_proxied_https;
-use crate::http::serve::query::Query;
 use crate::service::error::ServiceResult;
 use crate::service::session::{Session, action, describe};
 use axum::Json;
 use axum::extract::MatchedPath;
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, header};
-use pubsub_core::wire::error::Problem;
 use std::time::Duration;
 
 /// The cookie that holds a ticket.
@@ -28,11 +26,10 @@ const LIFE: Duration = Duration::from_secs(8 * 3_600);
     responses(
         (status = 200, description = "The caller's identity and grants, as known to this \
             broker", body = Session),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
 pub(crate) async fn session(call: Call) -> ServiceResult<Json<Session>> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let permission = query.text("to").unwrap_or("read").to_owned();
     if action(&permission).is_none() {
         query.fault("enum", "to", "use publish, read or manage");

@@ -1,10 +1,9 @@
 //! Many topics that come to be at once, in as few images as possible.
 
 use super::create::created;
-use super::{answer, deadline};
+use super::{Admin, answer};
 use crate::http::serve::json::{AtMost, read_value};
-use crate::http::serve::query::Query;
-use crate::http::serve::{App, Call};
+use crate::http::serve::{App, Whole};
 use crate::service::admin::{check_bounds, creation};
 use crate::service::error::{ServiceError, ServiceResult, refusal};
 use axum::extract::State;
@@ -34,7 +33,6 @@ struct Items {
     post, path = "/admin/topics:batch", tag = "admin", request_body = CreateTopicsRequest,
     params(
         ("take_ownership" = Option<bool>, Query, description = "Same as for `POST /admin/topics`"),
-        ("timeout_ms" = Option<u64>, Query, minimum = 1, maximum = 60000, description = "Timeout in milliseconds; default 10000"),
     ),
     responses(
         (status = 200, description = "One result per topic, in request order; check the status of each", body = TopicsCreated),
@@ -43,12 +41,9 @@ struct Items {
         (status = 504, description = "Ambiguous: OUTCOME_UNKNOWN", body = Problem),
     )
 )]
-pub(crate) async fn create_many(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    let take = query.flag("take_ownership");
-    query.finish()?;
+pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {
+    let (Admin { app, whole, deadline, .. }, take) =
+        Admin::with(app, whole, |query| query.flag("take_ownership"))?;
     let items = items(whole.json()?)?.into_iter();
     let items: Vec<_> = items
         .map(|item| (item.given, item.wanted.and_then(|request| creation(request, None, take, "body"))))

@@ -1,8 +1,7 @@
 //! Emptying brokers, and leaders by request.
 
-use super::{Meant, answer, bare, broker_in_path, deadline, described};
-use crate::http::serve::query::Query;
-use crate::http::serve::{App, Call, Segments};
+use super::{Admin, answer, broker_in_path};
+use crate::http::serve::{App, Segments, Whole};
 use crate::service::admin::named;
 use crate::service::describe::describe_broker;
 use crate::service::error::{ServiceResult, refusal};
@@ -26,12 +25,8 @@ use pubsub_core::wire::error::Problem;
         (status = 409, description = "CONFLICT: a topic's replicas would not fit on the other brokers", body = Problem),
     )
 )]
-pub(crate) async fn drain(
-    State(app): State<App>,
-    Segments(broker): Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    set_draining(&app, &broker, call, Change::Drain).await
+pub(crate) async fn drain(Segments(broker): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    set_draining(admin, &broker, Change::Drain).await
 }
 
 /// Cancels a drain. Replicas that have already moved are not moved back.
@@ -44,23 +39,16 @@ pub(crate) async fn drain(
     )
 )]
 pub(crate) async fn cancel_drain(
-    State(app): State<App>,
     Segments(broker): Segments<String>,
-    call: Call,
+    admin: Admin,
 ) -> ServiceResult<Response> {
-    set_draining(&app, &broker, call, Change::CancelDrain).await
+    set_draining(admin, &broker, Change::CancelDrain).await
 }
 
-async fn set_draining(
-    app: &App,
-    broker: &str,
-    call: Call,
-    wish: impl Fn(BrokerId) -> Change,
-) -> ServiceResult<Response> {
-    let (whole, deadline) = bare(call).await?;
+async fn set_draining(admin: Admin, broker: &str, change: fn(BrokerId) -> Change) -> ServiceResult<Response> {
     let broker = broker_in_path(broker)?;
-    let (applied, image) = app.change(&whole.cx, wish(broker), deadline).await?;
-    let described = describe_broker(app, &image, broker);
+    let (applied, image) = admin.change(change(broker)).await?;
+    let described = describe_broker(&admin.app, &image, broker);
     Ok(answer(applied.at, described.ok_or_else(|| refusal(&Refusal::BrokerNotFound { broker }))?))
 }
 
@@ -82,23 +70,18 @@ async fn set_draining(
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: no replica can be elected. The new leader must be alive and, \
             unless `unclean` is set, in sync", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
 pub(crate) async fn elect(
     State(app): State<App>,
     Segments(name): Segments<String>,
-    call: Call,
+    whole: Whole,
 ) -> ServiceResult<Response> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    let partition = query.number("partition", 0, PARTITIONS_MAX);
-    let broker = query.number("broker_id", 0, u32::MAX).map(BrokerId);
-    let unclean = query.flag("unclean");
-    let meant = Meant::of(&query);
-    query.finish()?;
-    let name = named(name, "path")?;
-    let elect = TopicChange::Elect { partition, broker, unclean };
-    described(&app, &name, meant.change(&app, &whole, &name, elect, deadline).await?)
+    let (admin, elect) = Admin::with(app, whole, |query| TopicChange::Elect {
+        partition: query.number("partition", 0, PARTITIONS_MAX),
+        broker: query.number("broker_id", 0, u32::MAX).map(BrokerId),
+        unclean: query.flag("unclean"),
+    })?;
+    let (at, topic) = admin.described(&named(name, "path")?, elect).await?;
+    Ok(answer(at, topic))
 }

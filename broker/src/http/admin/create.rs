@@ -1,10 +1,9 @@
 //! Topics that come to be.
 
-use super::{Meant, answer, deadline};
-use crate::http::serve::call::Whole;
+use super::{answer, deadline};
 use crate::http::serve::json::read_value;
 use crate::http::serve::query::Query;
-use crate::http::serve::{App, Call};
+use crate::http::serve::{App, Whole};
 use crate::service::admin::{check_bounds, creation};
 use crate::service::error::{ServiceResult, topic_not_found};
 use axum::extract::State;
@@ -42,7 +41,6 @@ use tokio::time::Instant;
             replicas for a publish; default 2 if the replication factor is 3 or more, otherwise 1"),
         ("wait" = Option<String>, Query, description = "`ready`: respond once every partition has a leader and all replicas are in sync"),
         ("take_ownership" = Option<bool>, Query, description = "Replace the owner of an existing topic with the `owner` in the body"),
-        ("timeout_ms" = Option<u64>, Query, minimum = 1, maximum = 60000, description = "Timeout in milliseconds; default 10000"),
     ),
     request_body(content = Option<CreateTopicRequest>, description = "Settings can be given in this body, as query parameters, or both"),
     responses(
@@ -52,29 +50,20 @@ use tokio::time::Instant;
         (status = 409, description = "TOPIC_EXISTS: the topic exists with a different partition count or \
             different settings; TOPIC_OWNED: the topic has another owner; TOO_FEW_BROKERS; CONFLICT: the \
             requested leader is not alive", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
         (status = 503, description = "UNAVAILABLE: nothing was changed", body = Problem),
         (status = 504, description = "Ambiguous: OUTCOME_UNKNOWN", body = Problem),
     )
 )]
-pub(crate) async fn create(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
+pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {
+    let mut query = whole.query();
     let deadline = deadline(&mut query, &whole);
-    let ready = match query.text("wait") {
-        None => false,
-        Some("ready") => true,
-        Some(_) => {
-            query.fault("enum", "wait", "use ready, or omit it");
-            false
-        }
-    };
+    let ready = query.choice("wait", &[("ready", true)], "use ready, or omit it").unwrap_or(false);
     let take_ownership = query.flag("take_ownership");
-    let meant = Meant::of(&query);
+    let owner_uid = query.text("owner_uid").map(str::to_owned);
     let request = asked(&whole, query)?;
     let name = request.name.clone();
     let (outcome, image) =
-        app.change(&whole.cx, creation(request, meant.0, take_ownership, "query")?, deadline).await?;
+        app.change(&whole.cx, creation(request, owner_uid, take_ownership, "query")?, deadline).await?;
     let ready = if ready { Some(wait_ready(&app, outcome.topic, deadline).await) } else { None };
     let created = created(&app, &image, &name, outcome)?;
     Ok(answer(outcome.at, TopicCreated { ready, ..created }))
@@ -126,16 +115,9 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<CreateTopicReques
     request.retention_bytes = query.number("retention_bytes", 1, u64::MAX).or(request.retention_bytes);
     let most = u64::try_from(RECORD_BYTES_MAX).expect("a number of bytes fits 64 bits");
     request.max_record_bytes = query.number("max_record_bytes", 1, most).or(request.max_record_bytes);
-    request.compression = match query.text("compression") {
-        None => request.compression,
-        Some("none") => None,
-        Some("lz4") => Some(Compression::Lz4),
-        Some("zstd") => Some(Compression::Zstd),
-        Some(_) => {
-            query.fault("enum", "compression", "use lz4, zstd or none");
-            None
-        }
-    };
+    let codecs = [("none", None), ("lz4", Some(Compression::Lz4)), ("zstd", Some(Compression::Zstd))];
+    let compression = query.choice("compression", &codecs, "use lz4, zstd or none");
+    request.compression = compression.unwrap_or(request.compression);
     for (name, field) in
         [("compact", &mut request.compact), ("unclean_election", &mut request.unclean_election)]
     {
@@ -174,7 +156,7 @@ mod tests {
             cx: crate::service::context::SYSTEM.clone(),
             _lease: Default::default(),
         };
-        super::asked(&whole, Query::parse(whole.uri.query()))
+        super::asked(&whole, whole.query())
     }
 
     #[test]

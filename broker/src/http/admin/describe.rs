@@ -1,9 +1,7 @@
 //! What the cluster looks like: topics, replicas, brokers, the controller. Read from this broker's image and views.
 
-use crate::http::serve::query::Query;
 use crate::http::serve::{App, Call, Segments};
-use crate::service::describe::describe;
-use crate::service::describe::{add_ends, describe_brokers, describe_partitions, followers};
+use crate::service::describe::{add_ends, describe, describe_brokers, describe_partitions, followers};
 use crate::service::error::ServiceResult;
 use crate::service::topics::Topic;
 use axum::Json;
@@ -32,7 +30,7 @@ const TOPICS_LISTED_MAX: usize = 1_000;
     responses((status = 200, description = "Sorted by name", body = TopicList))
 )]
 pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<Json<TopicList>> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let internal = query.flag("internal");
     let prefix = query.text("prefix").unwrap_or_default().to_owned();
     let after = query.text("after").unwrap_or_default().to_owned();
@@ -67,11 +65,10 @@ pub(crate) async fn topic(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Json<TopicDescription>> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let ends = query.flag("ends");
     query.finish()?;
-    let described = app.describe_topic(&call.cx, &name, ends).await?;
-    Ok(Json(described))
+    app.describe_topic(&call.cx, &name, ends).await.map(Json)
 }
 
 /// Lists a topic's replicas.

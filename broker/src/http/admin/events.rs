@@ -3,8 +3,7 @@
 //! Events are numbered by the broker that keeps them, on its volume. An id names all three, so that a reader who goes on
 //! at another broker is told that it missed something (`reset`), instead of silently being given other events.
 
-use crate::http::serve::call::accepts;
-use crate::http::serve::query::Query;
+use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::slots::Slot;
 use crate::http::serve::{App, Call, sse};
 use crate::service::context::Context;
@@ -55,9 +54,9 @@ const LIFE: Duration = Duration::from_secs(600);
     )
 )]
 pub(crate) async fn events(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let limit = query.number("limit", 1, EVENTS_LIST_MAX).unwrap_or(EVENTS_DEFAULT);
-    let last = call.headers.get("last-event-id").and_then(|value| value.to_str().ok());
+    let last = Some(header_text(&call.headers, "last-event-id"));
     let after = last.filter(|id| !id.is_empty()).or(query.text("after"));
     let from = after.map(|id| app.event_place(id));
     query.finish()?;

@@ -1,12 +1,11 @@
 //! Going on after most voters lost their volumes: what a broker still has, and having it go on alone.
 
-use super::{answer, bare, broker_in_path};
+use super::{Admin, answer, broker_in_path};
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
-
 use pubsub_core::wire::admin::{BrokerDescription, FoundAnewRequest, Remains};
 use pubsub_core::wire::error::Problem;
 
@@ -41,17 +40,11 @@ pub(crate) async fn recovery_state(
         (status = 200, description = "The broker is now the controller", body = BrokerDescription),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \
             still has a controller, or a majority of the voters still have their volumes", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn recover(
-    State(app): State<App>,
-    Segments(broker): Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    let (whole, deadline) = bare(call).await?;
-    let (broker, request) = (broker_in_path(&broker)?, whole.json::<FoundAnewRequest>()?);
-    let (at, described) = app.recover(&whole.cx, broker, request.lost, deadline).await?;
+pub(crate) async fn recover(Segments(broker): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    let (broker, request) = (broker_in_path(&broker)?, admin.whole.json::<FoundAnewRequest>()?);
+    let (at, described) = admin.app.recover(&admin.whole.cx, broker, request.lost, admin.deadline).await?;
     Ok(answer(at, described))
 }
 
@@ -81,13 +74,8 @@ pub(crate) async fn remains(
         (status = 200, description = "The broker is now the controller", body = BrokerDescription),
         (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \
             still has a controller, or a majority of the voters still have their volumes", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn found_anew(
-    app: State<App>,
-    broker: Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    recover(app, broker, call).await
+pub(crate) async fn found_anew(broker: Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    recover(broker, admin).await
 }

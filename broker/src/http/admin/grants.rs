@@ -1,6 +1,6 @@
 //! Grants, by the API. The operator makes them of `Grant` resources.
 
-use super::{answer, bare};
+use super::{Admin, answer};
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::ServiceResult;
 use axum::Json;
@@ -24,19 +24,13 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
     responses(
         (status = 200, description = "The grant is stored, and every broker enforces it within a \
             second", body = Grant),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
         (status = 503, description = "UNAVAILABLE: this error is also returned while any broker runs a \
             version that does not support grants", body = Problem),
     )
 )]
-pub(crate) async fn put(
-    State(app): State<App>,
-    Segments(name): Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    let (whole, deadline) = bare(call).await?;
-    let grant: Grant = whole.json()?;
-    let (applied, _) = app.change(&whole.cx, Change::SetGrant(name, grant.clone()), deadline).await?;
+pub(crate) async fn put(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    let grant: Grant = admin.whole.json()?;
+    let (applied, _) = admin.change(Change::SetGrant(name, grant.clone())).await?;
     Ok(answer(applied.at, grant))
 }
 
@@ -50,13 +44,8 @@ pub(crate) async fn put(
         (status = 404, description = "GRANT_NOT_FOUND", body = Problem),
     )
 )]
-pub(crate) async fn remove(
-    State(app): State<App>,
-    Segments(name): Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    let (whole, deadline) = bare(call).await?;
-    let (applied, _) = app.change(&whole.cx, Change::DeleteGrant(name.clone()), deadline).await?;
+pub(crate) async fn remove(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    let (applied, _) = admin.change(Change::DeleteGrant(name.clone())).await?;
     Ok(answer(applied.at, json!({"status": "ok", "grant": name})))
 }
 
@@ -65,12 +54,10 @@ pub(crate) async fn remove(
     put, path = "/admin/account-keys", tag = "admin", request_body = Value,
     responses(
         (status = 200, description = "Committed", body = Value),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn put_account_keys(State(app): State<App>, call: Call) -> ServiceResult<Response> {
-    let (whole, deadline) = bare(call).await?;
-    let keys: Value = whole.json()?;
-    let (applied, _) = app.change(&whole.cx, Change::SetAccountKeys(keys), deadline).await?;
+pub(crate) async fn put_account_keys(admin: Admin) -> ServiceResult<Response> {
+    let keys: Value = admin.whole.json()?;
+    let (applied, _) = admin.change(Change::SetAccountKeys(keys)).await?;
     Ok(answer(applied.at, json!({"status": "ok"})))
 }

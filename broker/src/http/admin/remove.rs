@@ -1,13 +1,12 @@
 //! Topics that are deleted; only empty ones, if so asked.
 
-use super::{answer, deadline};
-use crate::http::serve::query::Query;
-use crate::http::serve::{App, Call, Segments};
+use super::{Admin, answer};
+use crate::http::serve::{App, Segments, Whole};
 use crate::service::admin::changeable;
 use crate::service::error::ServiceResult;
 use axum::extract::State;
 use axum::response::Response;
-use pubsub_core::peer::{Change, TopicChange};
+use pubsub_core::peer::TopicChange;
 use pubsub_core::wire::admin::TopicDeleted;
 use pubsub_core::wire::error::Problem;
 
@@ -37,19 +36,11 @@ use pubsub_core::wire::error::Problem;
 pub(crate) async fn remove(
     State(app): State<App>,
     Segments(name): Segments<String>,
-    call: Call,
+    whole: Whole,
 ) -> ServiceResult<Response> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    let if_empty = query.flag("if_empty");
-    let owner_uid = query.text("owner_uid").map(str::to_owned);
-    query.finish()?;
+    let (admin, if_empty) = Admin::with(app, whole, |query| query.flag("if_empty"))?;
     let name = changeable(name, "path")?;
-    let change = Change::topic(name.clone(), owner_uid, TopicChange::Delete { if_empty });
-    let (applied, _) = app.change(&whole.cx, change, deadline).await?;
-    Ok(answer(
-        applied.at,
-        TopicDeleted { status: "ok".to_owned(), topic: name.to_string(), id: applied.topic },
-    ))
+    let (applied, _) = admin.change_topic(&name, TopicChange::Delete { if_empty }).await?;
+    let deleted = TopicDeleted { status: "ok".to_owned(), topic: name.to_string(), id: applied.topic };
+    Ok(answer(applied.at, deleted))
 }

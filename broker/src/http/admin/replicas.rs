@@ -1,20 +1,15 @@
 //! Adding replicas of a topic to brokers, and dropping them.
 
-use super::{Meant, answer, bare_of_topic, broker_in_path, deadline, described};
-use crate::http::serve::call::Whole;
-use crate::http::serve::query::Query;
-use crate::http::serve::{App, Call, Segments};
+use super::{Admin, answer, broker_in_path};
+use crate::http::serve::{App, Segments, Whole};
 use crate::service::admin::changeable;
 use crate::service::error::{ServiceResult, topic_not_found};
 use axum::extract::State;
 use axum::response::Response;
-use pubsub_core::control::image::Image;
-use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
-use pubsub_core::peer::{Applied, TopicChange};
+use pubsub_core::ids::{BrokerId, TopicPartition};
+use pubsub_core::peer::TopicChange;
 use pubsub_core::wire::admin::{ReassignRequest, ReplicasChanged, TopicDescription};
 use pubsub_core::wire::error::Problem;
-use std::sync::Arc;
-use tokio::time::Instant;
 
 /// Adds a replica to every partition of a topic. Each new replica joins the ISR once it has caught up.
 #[utoipa::path(
@@ -33,16 +28,13 @@ use tokio::time::Instant;
 pub(crate) async fn add_replica(
     State(app): State<App>,
     Segments(name): Segments<String>,
-    call: Call,
+    whole: Whole,
 ) -> ServiceResult<Response> {
-    let whole = call.body().await?;
-    let mut query = Query::parse(whole.uri.query());
-    let deadline = deadline(&mut query, &whole);
-    let meant = Meant::of(&query);
-    query.required("broker_id_to_add");
-    let broker = BrokerId(query.number("broker_id_to_add", 0, u32::MAX).unwrap_or_default());
-    query.finish()?;
-    add(&app, &whole, deadline, &meant, name, broker).await
+    let (admin, broker) = Admin::with(app, whole, |query| {
+        query.required("broker_id_to_add");
+        BrokerId(query.number("broker_id_to_add", 0, u32::MAX).unwrap_or_default())
+    })?;
+    change_replicas(admin, name, TopicChange::AddReplica(broker)).await
 }
 
 /// Adds a replica to every partition of a topic.
@@ -60,26 +52,10 @@ pub(crate) async fn add_replica(
     )
 )]
 pub(crate) async fn add_replica_on(
-    State(app): State<App>,
     Segments((name, broker)): Segments<(String, String)>,
-    call: Call,
+    admin: Admin,
 ) -> ServiceResult<Response> {
-    let (whole, deadline, meant) = bare_of_topic(call).await?;
-    let broker = broker_in_path(&broker)?;
-    add(&app, &whole, deadline, &meant, name, broker).await
-}
-
-async fn add(
-    app: &App,
-    whole: &Whole,
-    deadline: Instant,
-    meant: &Meant,
-    name: String,
-    broker: BrokerId,
-) -> ServiceResult<Response> {
-    let name = changeable(name, "path")?;
-    let changed = meant.change(app, whole, &name, TopicChange::AddReplica(broker), deadline).await?;
-    replicas_changed(&name, changed)
+    change_replicas(admin, name, TopicChange::AddReplica(broker_in_path(&broker)?)).await
 }
 
 /// Drops a replica from every partition of a topic.
@@ -97,15 +73,10 @@ async fn add(
     )
 )]
 pub(crate) async fn remove_replica(
-    State(app): State<App>,
     Segments((name, broker)): Segments<(String, String)>,
-    call: Call,
+    admin: Admin,
 ) -> ServiceResult<Response> {
-    let (whole, deadline, meant) = bare_of_topic(call).await?;
-    let broker = broker_in_path(&broker)?;
-    let name = changeable(name, "path")?;
-    let changed = meant.change(&app, &whole, &name, TopicChange::RemoveReplica(broker), deadline).await?;
-    replicas_changed(&name, changed)
+    change_replicas(admin, name, TopicChange::RemoveReplica(broker_in_path(&broker)?)).await
 }
 
 /// Moves partitions of a topic to other brokers: the new replicas catch up and join the ISR, then the old ones are dropped.
@@ -118,19 +89,13 @@ pub(crate) async fn remove_replica(
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: a broker cannot accept replicas now", body = Problem),
-        (status = 422, description = "VALIDATION_FAILED", body = Problem),
     )
 )]
-pub(crate) async fn reassign(
-    State(app): State<App>,
-    Segments(name): Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    let (whole, deadline, meant) = bare_of_topic(call).await?;
-    let request: ReassignRequest = whole.json()?;
-    let name = changeable(name, "path")?;
-    let moves: Vec<_> = request.moves.into_iter().map(|wish| (wish.partition, wish.replicas)).collect();
-    described(&app, &name, meant.change(&app, &whole, &name, TopicChange::Reassign(moves), deadline).await?)
+pub(crate) async fn reassign(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    let request: ReassignRequest = admin.whole.json()?;
+    let moves = request.moves.into_iter().map(|wish| (wish.partition, wish.replicas)).collect();
+    let (at, topic) = admin.described(&changeable(name, "path")?, TopicChange::Reassign(moves)).await?;
+    Ok(answer(at, topic))
 }
 
 /// Cancels all of a topic's moves that are in progress.
@@ -143,17 +108,15 @@ pub(crate) async fn reassign(
         (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
     )
 )]
-pub(crate) async fn cancel(
-    State(app): State<App>,
-    Segments(name): Segments<String>,
-    call: Call,
-) -> ServiceResult<Response> {
-    let (whole, deadline, meant) = bare_of_topic(call).await?;
-    let name = changeable(name, "path")?;
-    described(&app, &name, meant.change(&app, &whole, &name, TopicChange::CancelMoves, deadline).await?)
+pub(crate) async fn cancel(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {
+    let (at, topic) = admin.described(&changeable(name, "path")?, TopicChange::CancelMoves).await?;
+    Ok(answer(at, topic))
 }
 
-fn replicas_changed(name: &TopicName, (outcome, image): (Applied, Arc<Image>)) -> ServiceResult<Response> {
+/// Changes a topic's replicas, and responds with those that partition 0 will have.
+async fn change_replicas(admin: Admin, name: String, change: TopicChange) -> ServiceResult<Response> {
+    let name = changeable(name, "path")?;
+    let (outcome, image) = admin.change_topic(&name, change).await?;
     let first = image.partition(TopicPartition { topic: outcome.topic, partition: 0 });
     let first = first.ok_or_else(|| topic_not_found(name.as_str()))?;
     let mut replicas = first.replicas.clone();

@@ -22,7 +22,6 @@ use pubsub_core::wire::error::Problem;
         (status = 409, description = "GROUP_NOT_EMPTY: a member of the group is still reading one of the \
             affected topics", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
-        (status = 503, description = "UNAVAILABLE", body = Problem),
     )
 )]
 pub(crate) async fn reset(

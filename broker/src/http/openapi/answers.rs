@@ -35,23 +35,21 @@ impl Modify for Answers {
             let admin = path.starts_with("/admin/");
             let local = NODE_LOCAL.contains(&path.as_str());
             let open = OPEN.contains(&path.as_str());
-            for operation in all(item).filter(|_| !open) {
-                also(operation, ErrorCode::Unauthenticated);
-                also(operation, ErrorCode::Forbidden);
-            }
-            if let Some(operation) = &mut item.get {
-                also(operation, ErrorCode::Internal);
+            for operation in all(item) {
+                if !open {
+                    also(operation, ErrorCode::Unauthenticated);
+                    also(operation, ErrorCode::Forbidden);
+                }
                 if !local {
                     also(operation, ErrorCode::Unavailable);
                 }
+                also(operation, ErrorCode::Internal);
                 also(operation, ErrorCode::ValidationFailed);
                 name_media_type(operation);
                 show_bytes(operation);
             }
             for operation in changes(item) {
-                also(operation, ErrorCode::Internal);
                 if !local {
-                    also(operation, ErrorCode::Unavailable);
                     also(operation, ErrorCode::OutcomeUnknown);
                 }
                 also(operation, ErrorCode::ForeignOrigin);
@@ -68,9 +66,6 @@ impl Modify for Answers {
                     also(operation, ErrorCode::BodyTooLarge);
                     also(operation, ErrorCode::UnsupportedMediaType);
                 }
-                also(operation, ErrorCode::ValidationFailed);
-                name_media_type(operation);
-                show_bytes(operation);
             }
             if path == "/topics/{topic}/publish"
                 && let Some(operation) = &mut item.post

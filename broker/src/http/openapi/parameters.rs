@@ -54,13 +54,8 @@ impl Operation {
             if !self.parameters.iter().any(|known| known == name) {
                 faults.push((name.to_owned(), UNKNOWN_FIELD, self.unknown(name)));
             } else if value.is_empty() {
-                faults.push((
-                    name.to_owned(),
-                    "missing",
-                    "this parameter is empty: set a value, or omit the \
-                    parameter"
-                        .to_owned(),
-                ));
+                let msg = "this parameter is empty: set a value, or omit the parameter";
+                faults.push((name.to_owned(), "missing", msg.to_owned()));
             }
         }
         for (name, kind, msg) in faults {

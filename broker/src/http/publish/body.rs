@@ -2,7 +2,7 @@
 
 use crate::http::publish::json::{JsonBody, NewRecord, check_batch, excess, read_json};
 use crate::http::publish::lines::Lines;
-use crate::http::serve::call::without_mark;
+use crate::http::serve::call::{header_text, without_mark};
 use crate::service::error::{ServiceError, ServiceResult};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
@@ -79,29 +79,14 @@ pub(super) fn producer(headers: &HeaderMap) -> ServiceResult<Option<Producer>> {
     }
     let fault = |index: usize, msg: &str| ServiceError::field("value_error", &["header", NAMES[index]], msg);
     let id = id.flatten().and_then(|text| Uuid::try_parse(text).ok()).filter(|id| !id.is_nil());
-    let id = id.ok_or_else(|| {
-        fault(
-            0,
-            "set Producer-Id to a UUID that is not all zeros, and also send the headers Producer-Epoch and \
-             Producer-Seq",
-        )
-    })?;
-    let epoch = epoch.flatten().and_then(|text| text.parse().ok());
-    let epoch = epoch.ok_or_else(|| {
-        fault(
-            1,
-            "set this header to the producer's epoch, a number from 0 to \
-        65535; start with 0",
-        )
-    })?;
-    let first_sequence = sequence.flatten().and_then(|text| text.parse().ok());
-    let first_sequence = first_sequence.ok_or_else(|| {
-        fault(
-            2,
-            "set this header to the sequence number of the first record, \
-            from 0 to 4294967295",
-        )
-    })?;
+    let msg = "set Producer-Id to a UUID that is not all zeros, and also send the headers Producer-Epoch and \
+        Producer-Seq";
+    let id = id.ok_or_else(|| fault(0, msg))?;
+    let msg = "set this header to the producer's epoch, a number from 0 to 65535; start with 0";
+    let epoch = epoch.flatten().and_then(|text| text.parse().ok()).ok_or_else(|| fault(1, msg))?;
+    let msg = "set this header to the sequence number of the first record, from 0 to 4294967295";
+    let first_sequence =
+        sequence.flatten().and_then(|text| text.parse().ok()).ok_or_else(|| fault(2, msg))?;
     Ok(Some(Producer { id, epoch, first_sequence }))
 }
 
@@ -137,7 +122,7 @@ pub(super) fn read<'a>(headers: &'a HeaderMap, body: &'a Bytes) -> ServiceResult
 }
 
 fn parse<'a>(headers: &HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
-    let full = headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let full = header_text(headers, header::CONTENT_TYPE);
     let media = full.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     match media.as_str() {
         "" | "application/json" => json(body),
@@ -154,14 +139,9 @@ fn parse<'a>(headers: &HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
         }
         text if text.starts_with("text/") => {
             let foreign = charset(full).is_some_and(|name| !["utf-8", "utf8", "us-ascii"].contains(&&*name));
+            let text = std::str::from_utf8(without_mark(body)).ok().filter(|_| !foreign);
             let text =
-                std::str::from_utf8(without_mark(body)).ok().filter(|_| !foreign).ok_or_else(|| {
-                    ServiceError::field(
-                        "value_error",
-                        &["body"],
-                        "the body is not UTF-8; send it as application/octet-stream",
-                    )
-                })?;
+                text.ok_or_else(|| invalid("the body is not UTF-8; send it as application/octet-stream"))?;
             let value = serde_json::to_vec(text).expect("a string is JSON");
             Ok(Body::One(raw(ValueKind::Json, Cow::Owned(value))))
         }
@@ -244,35 +224,23 @@ fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> Servi
 }
 
 fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
-    let fault = |error: BatchError| ServiceError::field("value_error", &["body"], error.to_string());
+    let fault = |error: BatchError| invalid(error.to_string());
     let batch = Batch::decode(body.clone()).map_err(fault)?;
     if batch.is_sparse() && !batch.is_gap() {
-        return Err(ServiceError::field(
-            "value_error",
-            &["body"],
+        return Err(invalid(
             "this batch cannot be published because compaction removed some of its records: send its \
              remaining records in a new batch",
         ));
     }
     if batch.is_kafka() {
-        return Err(ServiceError::field(
-            "value_error",
-            &["body"],
-            "this is a Kafka batch: publish it with a Kafka client",
-        ));
+        return Err(invalid("this is a Kafka batch: publish it with a Kafka client"));
     }
     if batch.bytes().len() != body.len() {
-        return Err(ServiceError::field(
-            "value_error",
-            &["body"],
-            "send exactly one batch, without trailing bytes",
-        ));
+        return Err(invalid("send exactly one batch, without trailing bytes"));
     }
     let last = batch.producer().map(|producer| producer.first_sequence.checked_add(batch.count() - 1));
     if last == Some(None) {
-        return Err(ServiceError::field(
-            "value_error",
-            &["body"],
+        return Err(invalid(
             "the batch's sequence numbers exceed 4294967295: use a higher producer epoch, and restart the \
              sequence at 0",
         ));
@@ -282,6 +250,10 @@ fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
         check_batch(&plain)?;
     }
     Ok((batch, plain))
+}
+
+fn invalid(msg: impl Into<String>) -> ServiceError {
+    ServiceError::field("value_error", &["body"], msg)
 }
 
 #[cfg(test)]

@@ -223,10 +223,8 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 
 impl<'a> Fields<'a> {
     fn record(self, at: &[&str]) -> ServiceResult<NewRecord<'a>> {
-        let fault = |kind: &str, field: &str, msg: &str| {
-            let loc: Vec<&str> = at.iter().copied().chain([field]).collect();
-            ServiceError::field(kind, &loc, msg)
-        };
+        let fault =
+            |kind: &str, field: &str, msg: &str| ServiceError::field(kind, &[at, &[field]].concat(), msg);
         if let Some(name) = &self.unknown {
             let meant = nearest(name, FIELDS.into_iter()).map(|meant| format!("; did you mean {meant}?"));
             let msg = format!(
@@ -236,13 +234,8 @@ impl<'a> Fields<'a> {
             );
             return Err(fault(UNKNOWN_FIELD, name, &msg));
         }
-        let Some(value) = self.value else {
-            return Err(fault(
-                "missing",
-                "value",
-                "the record has no value field: add one (null is allowed)",
-            ));
-        };
+        let msg = "the record has no value field: add one (null is allowed)";
+        let value = self.value.ok_or_else(|| fault("missing", "value", msg))?;
         let key = read_key(self.key).map_err(|msg| fault("string_type", "key", msg))?;
         let key = match (key, self.key_encoding.map(RawValue::get)) {
             (key, None | Some("null")) => key,
@@ -251,12 +244,8 @@ impl<'a> Fields<'a> {
                 Some(Cow::Owned(bytes.map_err(|_| fault("value_error", "key", BASE64))?))
             }
             (None, Some("\"base64\"")) => {
-                return Err(fault(
-                    "missing",
-                    "key",
-                    "key_encoding is set, but the record has no key: add a \
-                    key, or omit key_encoding",
-                ));
+                let msg = "key_encoding is set, but the record has no key: add a key, or omit key_encoding";
+                return Err(fault("missing", "key", msg));
             }
             (_, Some(_)) => return Err(fault("enum", "key_encoding", ENCODINGS)),
         };

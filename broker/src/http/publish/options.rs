@@ -1,7 +1,6 @@
 //! What a publish asks for in its address and headers.
 
 use crate::http::serve::Call;
-use crate::http::serve::query::Query;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::{LATER_DELAY_MS_MAX, PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
@@ -26,7 +25,7 @@ pub(super) struct PublishOptions {
 /// # Errors
 /// 422 naming the parameter or header.
 pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let acks = match query.text("acks").unwrap_or("all") {
         "all" | "-1" => Acks::All,
         "leader" | "1" => Acks::Leader,
@@ -41,23 +40,14 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
         query.number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX).unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
     let delay_ms = query.number("delay_ms", 0, LATER_DELAY_MS_MAX).filter(|delay| *delay > 0);
     if delay_ms.is_some() && acks != Acks::All {
-        query.fault(
-            "value_error",
-            "acks",
-            "records with delay_ms are always stored by all in-sync replicas: omit acks",
-        );
+        let msg = "records with delay_ms are always stored by all in-sync replicas: omit acks";
+        query.fault("value_error", "acks", msg);
     }
     query.finish()?;
     let expected_offset = call.headers.get(EXPECTED_OFFSET_HEADER).map(|value| {
         let number = value.to_str().ok().and_then(|text| text.parse().ok());
-        let fault = || {
-            ServiceError::field(
-                "int_parsing",
-                &["header", EXPECTED_OFFSET_HEADER],
-                "set this header to the offset that you expect your first record to get, 0 or more",
-            )
-        };
-        number.ok_or_else(fault)
+        let msg = "set this header to the offset that you expect your first record to get, 0 or more";
+        number.ok_or_else(|| ServiceError::field("int_parsing", &["header", EXPECTED_OFFSET_HEADER], msg))
     });
     let (expected_offset, timeout) = (expected_offset.transpose()?, Duration::from_millis(timeout_ms));
     if delay_ms.is_some() && expected_offset.is_some() {

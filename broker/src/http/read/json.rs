@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use pubsub_core::record::{Record, ValueKind, check_json_text};
+use serde::Serialize;
 
 /// How line breaks between a value's tokens are treated; strings can't hold any.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,15 +16,15 @@ pub(crate) enum Layout {
 /// Appends one record as a JSON object.
 pub(crate) fn write_record(out: &mut Vec<u8>, partition: u32, record: &Record<'_>, layout: Layout) {
     out.extend_from_slice(b"{\"partition\":");
-    write_number(out, u64::from(partition));
+    write_value(out, partition);
     out.extend_from_slice(b",\"offset\":");
-    write_number(out, record.offset);
+    write_value(out, record.offset);
     out.extend_from_slice(b",\"ts_ms\":");
-    write_signed(out, record.timestamp_ms);
+    write_value(out, record.timestamp_ms);
     out.extend_from_slice(b",\"key\":");
     match record.key.map(std::str::from_utf8) {
         None => out.extend_from_slice(b"null"),
-        Some(Ok(key)) => write_string(out, key),
+        Some(Ok(key)) => write_value(out, key),
         Some(Err(_)) => {
             write_base64(out, record.key.unwrap_or_default());
             out.extend_from_slice(b",\"key_encoding\":\"base64\"");
@@ -34,7 +35,7 @@ pub(crate) fn write_record(out: &mut Vec<u8>, partition: u32, record: &Record<'_
         ValueKind::None => out.extend_from_slice(b"null"),
         // Older brokers store and forward such values from Kafka clients as JSON. One would make the whole page unparsable.
         ValueKind::Json if check_json_text(record.value).is_err() => {
-            write_string(out, &String::from_utf8_lossy(record.value));
+            write_value(out, String::from_utf8_lossy(record.value));
         }
         ValueKind::Json => write_text(out, record.value, layout),
         ValueKind::Bytes => {
@@ -50,32 +51,9 @@ pub(crate) fn write_record(out: &mut Vec<u8>, partition: u32, record: &Record<'_
     out.push(b'}');
 }
 
-/// Appends a whole number.
-pub(crate) fn write_number(out: &mut Vec<u8>, mut number: u64) {
-    let mut digits = [0_u8; 20];
-    let mut start = digits.len();
-    loop {
-        start -= 1;
-        digits[start] = b'0' + u8::try_from(number % 10).expect("one digit");
-        number /= 10;
-        if number == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&digits[start..]);
-}
-
-/// Appends a whole number that may be negative.
-pub(crate) fn write_signed(out: &mut Vec<u8>, number: i64) {
-    if number < 0 {
-        out.push(b'-');
-    }
-    write_number(out, number.unsigned_abs());
-}
-
-/// Appends a JSON string.
-pub(crate) fn write_string(out: &mut Vec<u8>, text: &str) {
-    serde_json::to_writer(out, text).expect("writing to memory can't fail");
+/// Appends a number, a string or another plain value.
+pub(crate) fn write_value(out: &mut Vec<u8>, value: impl Serialize) {
+    serde_json::to_writer(out, &value).expect("writing to memory can't fail");
 }
 
 fn write_text(out: &mut Vec<u8>, text: &[u8], layout: Layout) {
@@ -165,9 +143,9 @@ mod tests {
         #[test]
         fn numbers_are_written_as_the_standard_library_does(number in any::<i64>(), other in any::<u64>()) {
             let mut out = vec![];
-            write_signed(&mut out, number);
+            write_value(&mut out, number);
             out.push(b' ');
-            write_number(&mut out, other);
+            write_value(&mut out, other);
             prop_assert_eq!(String::from_utf8(out).unwrap(), format!("{number} {other}"));
         }
     }

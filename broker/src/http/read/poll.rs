@@ -1,8 +1,7 @@
 //! `GET /poll`: what a reader has not read yet, as soon as there is something.
 
-use crate::http::read::json::{Layout, write_number, write_record, write_signed, write_string};
+use crate::http::read::json::{Layout, write_record, write_value};
 use crate::http::serve::leased::leased;
-use crate::http::serve::query::Query;
 use crate::http::serve::{App, Call};
 use crate::service::coordinator::{instance, reader};
 use crate::service::error::ServiceResult;
@@ -12,7 +11,7 @@ use crate::service::page::Page;
 use crate::service::poll::{self, From, PollOptions};
 use crate::service::topics::Topic;
 use axum::extract::State;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset};
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
@@ -67,7 +66,7 @@ pub(crate) async fn poll(State(app): State<App>, call: Call) -> ServiceResult<Re
 }
 
 fn wanted(call: &Call) -> ServiceResult<PollOptions> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let topic = query.required("topic").to_owned();
     let partition = query.number("partition", 0, u32::MAX);
     let group: Option<GroupId> = query.checked("group_id");
@@ -80,11 +79,8 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
         Some(Ok(from)) => from,
         Some(Err(negative)) => {
             let kind = if negative { "greater_than_equal" } else { "int_parsing" };
-            query.fault(
-                kind,
-                "from_offset",
-                "use an offset of 0 or more, or comma-separated partition:offset pairs",
-            );
+            let msg = "use an offset of 0 or more, or comma-separated partition:offset pairs";
+            query.fault(kind, "from_offset", msg);
             From::default()
         }
     };
@@ -119,13 +115,8 @@ fn respond(topic: &Topic, me: BrokerId, filled: Filled, wanted: &PollOptions) ->
     let mut out = Vec::with_capacity(capacity(&pages, (wanted.records_max, bytes_max)));
     let replica = pages.iter().map(|(_, page)| page.replica).find(|replica| *replica != me).unwrap_or(me);
     write_polled(&mut out, topic.name.as_str(), replica, &pages, (wanted.records_max, bytes_max));
-    let mut response = leased(lease, "application/json", out);
-    if let [(_, page)] = &pages[..] {
-        for (name, value) in page_headers(page) {
-            response.headers_mut().insert(name, value);
-        }
-    }
-    response
+    let headers = if let [(_, page)] = &pages[..] { Some(page_headers(page)) } else { None };
+    (headers, leased(lease, "application/json", out)).into_response()
 }
 
 /// Estimates the length of a [`Polled`].
@@ -146,7 +137,7 @@ pub(crate) fn write_polled(
     (records_max, bytes_max): (u32, usize),
 ) {
     out.extend_from_slice(b"{\"topic\":");
-    write_string(out, topic);
+    write_value(out, topic);
     out.extend_from_slice(b",\"records\":[");
     let (start, mut count) = (out.len(), 0);
     let mut next = BTreeMap::new();
@@ -170,11 +161,11 @@ pub(crate) fn write_polled(
     let lowest = next.first_key_value().map_or((0, -1, 0), |(_, standing)| *standing);
     write_standing(out, lowest);
     out.extend_from_slice(b",\"replica_id\":");
-    write_number(out, u64::from(replica.0));
+    write_value(out, replica.0);
     out.extend_from_slice(b",\"partitions\":[");
     for (index, (partition, standing)) in next.into_iter().enumerate() {
         out.extend_from_slice(if index == 0 { b"{\"partition\":" } else { b",{\"partition\":" });
-        write_number(out, u64::from(partition));
+        write_value(out, partition);
         write_standing(out, standing);
         out.push(b'}');
     }
@@ -183,13 +174,13 @@ pub(crate) fn write_polled(
 
 fn write_standing(out: &mut Vec<u8>, (next_offset, committed, high_watermark): (Offset, i64, Offset)) {
     out.extend_from_slice(b",\"next_offset\":");
-    write_number(out, next_offset);
+    write_value(out, next_offset);
     out.extend_from_slice(b",\"committed\":");
-    write_signed(out, committed);
+    write_value(out, committed);
     out.extend_from_slice(b",\"high_watermark\":");
-    write_number(out, high_watermark);
+    write_value(out, high_watermark);
     out.extend_from_slice(b",\"lag\":");
-    write_number(out, high_watermark.saturating_sub(next_offset));
+    write_value(out, high_watermark.saturating_sub(next_offset));
 }
 
 /// Returns the headers that describe the partition.

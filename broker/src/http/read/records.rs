@@ -3,8 +3,8 @@
 use crate::http::read::json::{Layout, write_record};
 use crate::http::read::poll::{page_headers, write_polled};
 use crate::http::read::stream::follow;
+use crate::http::serve::call::accepts;
 use crate::http::serve::leased::leased;
-use crate::http::serve::query::Query;
 use crate::http::serve::{App, Call, Segments};
 use crate::service::error::ServiceResult;
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond};
@@ -12,8 +12,8 @@ use crate::service::memory::Lease;
 use crate::service::page::Page;
 use crate::service::topics::Topic;
 use axum::extract::State;
-use axum::response::Response;
-use http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
+use http::HeaderMap;
 use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::client::{AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, NDJSON, Polled};
@@ -33,15 +33,12 @@ enum Form {
 }
 
 fn form(headers: &HeaderMap) -> Form {
-    let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    if accept.contains(BATCH_MEDIA_TYPE) {
+    if accepts(headers, BATCH_MEDIA_TYPE) {
         Form::Batches
-    } else if accept.contains(NDJSON)
-        || accept.contains("application/ndjson")
-        || accept.contains("application/jsonl")
+    } else if [NDJSON, "application/ndjson", "application/jsonl"].iter().any(|media| accepts(headers, media))
     {
         Form::Lines
-    } else if accept.contains("text/event-stream") {
+    } else if accepts(headers, "text/event-stream") {
         Form::Events
     } else {
         Form::Json
@@ -92,7 +89,8 @@ pub(crate) async fn records(
     let topic = app.topic(&call.cx, &name).await?;
     let tp = topic.partition_or_only(wanted.partition, "query")?;
     let partition = tp.partition;
-    if form(&call.headers) == Form::Events {
+    let form = form(&call.headers);
+    if form == Form::Events {
         let (start, limits) = (wanted.from, (wanted.records_max, wanted.bytes_max));
         return follow(app, topic, partition, start, limits, call).await;
     }
@@ -108,19 +106,19 @@ pub(crate) async fn records(
         sticky: app.turn(),
         records_max: wanted.records_max,
         bytes_max: wanted.bytes_max,
-        whole_batches: form(&call.headers) == Form::Batches,
+        whole_batches: form == Form::Batches,
         ..Reading::of(&app, &topic, &call.cx)
     };
     let cursor = Cursor::new(tp, from);
     let (page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
-    if form(&call.headers) != Form::Batches && is_beyond(page.from, page.log_end) {
+    if form != Form::Batches && is_beyond(page.from, page.log_end) {
         return Err(beyond(&topic.name, partition, page.from, page.log_end));
     }
-    Ok(respond(&topic, cursor, page, &ReadOptions { bytes_max, ..wanted }, form(&call.headers), lease))
+    Ok(respond(&topic, cursor, page, &ReadOptions { bytes_max, ..wanted }, form, lease))
 }
 
 fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let partition = query.number("partition", 0, u32::MAX);
     let from = query.start("from");
     let local = query.flag("local");
@@ -168,18 +166,14 @@ fn respond(
             "application/json"
         }
     };
-    let mut response = leased(lease, media, out);
-    for (name, value) in headers {
-        response.headers_mut().insert(name, value);
-    }
-    response
+    (headers, leased(lease, media, out)).into_response()
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use http::HeaderValue;
+    use http::{HeaderValue, header};
 
     #[test]
     fn the_form_follows_accept() {

@@ -5,7 +5,6 @@
 
 mod write;
 
-use crate::http::serve::query::Query;
 use crate::http::serve::sse::{events, is_event_source, or_come_back};
 use crate::http::serve::{App, Call, Segments};
 use crate::service::Service;
@@ -17,8 +16,6 @@ use crate::service::topics::Topic;
 use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
-use tokio::time::Instant;
-
 use futures::StreamExt;
 use http::{HeaderMap, Method};
 use pubsub_core::group::Reader;
@@ -28,6 +25,7 @@ use pubsub_core::limits::STREAM_PIECE_BYTES;
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::Problem;
 use std::convert::Infallible;
+use tokio::time::Instant;
 
 /// Records of one piece.
 const RECORDS: u32 = 500;
@@ -185,17 +183,13 @@ fn resumed(headers: &HeaderMap) -> ServiceResult<Option<EventId>> {
 }
 
 fn wanted(call: &Call) -> ServiceResult<StreamOptions> {
-    let mut query = Query::parse(call.query());
+    let mut query = call.query();
     let group: Option<GroupId> = query.checked("group_id");
     let consumer: Option<ConsumerId> = query.checked("consumer_id");
     let only = query.number("partition", 0, u32::MAX);
     if only.is_some() && group.is_some() {
-        query.fault(
-            "value_error",
-            "partition",
-            "omit partition when group_id is set: a group assigns \
-            partitions to its members",
-        );
+        let msg = "omit partition when group_id is set: a group assigns partitions to its members";
+        query.fault("value_error", "partition", msg);
     }
     let start = query.start("from");
     let member_epoch = query.number("member_epoch", 0, u64::MAX);

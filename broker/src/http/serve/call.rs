@@ -3,12 +3,14 @@
 use crate::auth::Principal;
 use crate::http::serve::encoding::decoded;
 use crate::http::serve::json::{json_fault, read_value};
+use crate::http::serve::query::Query;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::memory::{Memory, RequestLease};
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRef, FromRequest, FromRequestParts, Path, Request};
 use bytes::{Bytes, BytesMut};
+use http::header::AsHeaderName;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use http_body_util::BodyExt;
@@ -81,6 +83,17 @@ where
     }
 }
 
+impl<S: Sync> FromRequest<S> for Whole
+where
+    Memory: FromRef<S>,
+{
+    type Rejection = ServiceError;
+
+    async fn from_request(request: Request, state: &S) -> ServiceResult<Self> {
+        Call::of(request, &Memory::from_ref(state)).body().await
+    }
+}
+
 impl Call {
     /// Takes a request apart. Its body will need some of `memory`.
     pub(crate) fn of(request: Request, memory: &Memory) -> Self {
@@ -91,9 +104,9 @@ impl Call {
         Self { method: head.method, uri: head.uri, headers: head.headers, cx, body, memory: memory.clone() }
     }
 
-    /// Returns what follows the question mark.
-    pub(crate) fn query(&self) -> Option<&str> {
-        self.uri.query()
+    /// Returns its query parameters.
+    pub(crate) fn query(&self) -> Query<'_> {
+        Query::parse(self.uri.query())
     }
 
     /// Waits for the body, and decompresses it if need be.
@@ -122,6 +135,11 @@ impl Call {
 }
 
 impl Whole {
+    /// Returns its query parameters.
+    pub(crate) fn query(&self) -> Query<'_> {
+        Query::parse(self.uri.query())
+    }
+
     /// Reads the body as JSON.
     ///
     /// # Errors
@@ -153,17 +171,19 @@ const FORM: &str = "the body is a form (the default content type of `curl -d`); 
     'content-type: application/json' -d '{…}'";
 
 /// Whether a body is said to be a form.
-pub(crate) fn is_form(headers: &HeaderMap) -> bool {
+fn is_form(headers: &HeaderMap) -> bool {
     let media = headers.get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
     media.to_ascii_lowercase().starts_with(b"application/x-www-form-urlencoded")
 }
 
 /// Returns whether a client takes answers of that media type.
 pub(crate) fn accepts(headers: &HeaderMap, media: &str) -> bool {
-    headers
-        .get(header::ACCEPT)
-        .and_then(|value| value.to_str().ok())
-        .is_some_and(|accept| accept.contains(media))
+    header_text(headers, header::ACCEPT).contains(media)
+}
+
+/// Returns a header's value; empty if it is missing or is not visible ASCII.
+pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 /// Returns a text without the mark that Windows programs begin theirs with.

@@ -30,10 +30,8 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for AtMostVisitor
         let mut items = Vec::new();
         while let Some(item) = list.next_element()? {
             if items.len() == MOST {
-                return Err(A::Error::custom(format_args!(
-                    "this array is too long: at most {MOST} entries are \
-                    allowed per request"
-                )));
+                let msg = format!("this array is too long: at most {MOST} entries are allowed per request");
+                return Err(A::Error::custom(msg));
             }
             items.push(item);
         }
@@ -53,15 +51,11 @@ pub(crate) fn json_fault(error: &serde_json::Error, at: &[&str]) -> ServiceError
         let field = names.next().unwrap_or_default();
         let known: Vec<&str> = names.filter(|name| !name.contains(' ')).collect();
         let at = at.strip_suffix(&[field]).unwrap_or(at);
-        let loc: Vec<&str> = at.iter().copied().chain([field]).collect();
+        let loc = [at, &[field]].concat();
         return ServiceError::field(UNKNOWN_FIELD, &loc, not_known("field", field, known.iter().copied()));
     }
-    let missing = text.strip_prefix("missing field `").and_then(|rest| rest.split('`').next());
-    match missing {
-        Some(field) => {
-            let loc: Vec<&str> = at.iter().copied().chain([field]).collect();
-            ServiceError::field("missing", &loc, "this field is required")
-        }
+    match text.strip_prefix("missing field `").and_then(|rest| rest.split('`').next()) {
+        Some(field) => ServiceError::field("missing", &[at, &[field]].concat(), "this field is required"),
         None => ServiceError::field("value_error", at, text),
     }
 }

@@ -7,6 +7,7 @@
 
 mod brokers;
 
+use crate::http::serve::call::header_text;
 use crate::service::error::ServiceError;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -58,7 +59,7 @@ pub(crate) async fn refuse_foreign(
 impl Origins {
     /// Returns whether the page that sent a request is the broker's own, or is named.
     fn allow(&self, uri: &Uri, headers: &HeaderMap) -> bool {
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let text = |name: &str| header_text(headers, name);
         let origin = text("origin");
         if self.named.iter().any(|named| named == "*" || named == origin) {
             return true;
@@ -89,8 +90,7 @@ impl Origins {
 
 /// Returns the name by which the browser knows the broker, unless a proxy changed it.
 fn host_of<'a>(uri: &'a Uri, headers: &'a HeaderMap) -> &'a str {
-    let named = || headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-    uri.authority().map_or_else(named, Authority::as_str)
+    uri.authority().map_or_else(|| header_text(headers, header::HOST), Authority::as_str)
 }
 
 /// Returns whether an origin is at a host; ports that follow from the scheme may be left out.
@@ -115,7 +115,7 @@ fn forwarded<'a>(header: &'a str, parameter: &str) -> &'a str {
 
 /// Returns whether a proxy reports that the browser reached it over HTTPS.
 pub(crate) fn is_proxied_https(headers: &HeaderMap) -> bool {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let text = |name: &str| header_text(headers, name);
     let schemes = [first(text("x-forwarded-proto")), forwarded(text("forwarded"), "proto")];
     schemes.iter().any(|scheme| scheme.eq_ignore_ascii_case("https"))
 }

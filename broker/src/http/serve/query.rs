@@ -71,30 +71,31 @@ impl<'a> Query<'a> {
         T: FromStr + PartialOrd + std::fmt::Display + Copy,
     {
         let text = self.text(name)?;
-        match text.parse::<T>() {
-            Ok(value) if value >= least && value <= most => Some(value),
-            _ => {
+        match text.parse::<T>().ok() {
+            Some(value) if value >= least && value <= most => Some(value),
+            parsed => {
                 let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
                 let whole = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-                let kind = match (whole, text.starts_with('-')) {
+                let kind = match (whole, text.starts_with('-') || parsed.is_some_and(|value| value < least)) {
                     (false, _) => "int_parsing",
                     (true, true) => "greater_than_equal",
-                    (true, false) if text.parse::<T>().is_ok_and(|value| value < least) => {
-                        "greater_than_equal"
-                    }
                     (true, false) => "less_than_equal",
                 };
-                self.fault(
-                    kind,
-                    name,
-                    format!(
-                        "this parameter must be a whole number from {least} to \
-                    {most}"
-                    ),
-                );
+                let msg = format!("this parameter must be a whole number from {least} to {most}");
+                self.fault(kind, name, msg);
                 None
             }
         }
+    }
+
+    /// Returns the value of the choice that a parameter names. Any other text is a fault, with `msg`.
+    pub(crate) fn choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)], msg: &str) -> Option<T> {
+        let text = self.text(name)?;
+        let chosen = choices.iter().find(|(choice, _)| *choice == text);
+        if chosen.is_none() {
+            self.fault("enum", name, msg);
+        }
+        chosen.map(|(_, value)| *value)
     }
 
     /// Returns `true` for `true`, `1`, `yes` or `on`, `false` for their opposites or when it is missing.

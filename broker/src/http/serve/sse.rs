@@ -1,5 +1,6 @@
 //! Answers that are server-sent events, and refusals that browsers get over.
 
+use crate::http::serve::call::header_text;
 use crate::service::error::{ServiceError, ServiceResult};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -21,9 +22,7 @@ pub(crate) fn events(body: Body) -> Response {
 
 /// Returns whether `EventSource` of a browser asks. It gives up for good after a refusal, also after one that passes.
 pub(crate) fn is_event_source(headers: &HeaderMap) -> bool {
-    let starts = |name, with| {
-        headers.get(name).and_then(|value| value.to_str().ok()).is_some_and(|text| text.starts_with(with))
-    };
+    let starts = |name, with| header_text(headers, name).starts_with(with);
     starts(header::ACCEPT, "text/event-stream") && starts(header::USER_AGENT, "Mozilla/")
 }
 

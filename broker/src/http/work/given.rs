@@ -1,6 +1,6 @@
 //! The response to a take, as JSON.
 
-use crate::http::read::json::{Layout, write_number, write_record, write_string};
+use crate::http::read::json::{Layout, write_record, write_value};
 use crate::service::queue::{Delivery, Job};
 use pubsub_core::group::work::Receipt;
 use pubsub_core::ids::BrokerId;
@@ -8,9 +8,9 @@ use pubsub_core::ids::BrokerId;
 fn write(out: &mut Vec<u8>, job: &Job) {
     let Job { receipt, attempt, .. } = *job;
     out.extend_from_slice(b"{\"receipt\":");
-    write_string(out, &receipt.to_string());
+    write_value(out, receipt.to_string());
     out.extend_from_slice(b",\"attempt\":");
-    write_number(out, attempt.into());
+    write_value(out, attempt);
     let start = out.len();
     write_record(out, receipt.partition, &job.record(), Layout::Document);
     // The record's members go on in the same object.
@@ -21,7 +21,7 @@ fn write(out: &mut Vec<u8>, job: &Job) {
 pub(super) fn answer(me: BrokerId, Delivery { topic, jobs, worked, .. }: &Delivery) -> Vec<u8> {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(b"{\"topic\":");
-    write_string(&mut out, topic.as_str());
+    write_value(&mut out, topic.as_str());
     out.extend_from_slice(b",\"records\":[");
     for (index, job) in jobs.iter().enumerate() {
         if index > 0 {
@@ -30,18 +30,18 @@ pub(super) fn answer(me: BrokerId, Delivery { topic, jobs, worked, .. }: &Delive
         write(&mut out, job);
     }
     out.extend_from_slice(b"],\"ack_wait_ms\":");
-    write_number(&mut out, worked.ack_wait_ms);
+    write_value(&mut out, worked.ack_wait_ms);
     if !worked.refused.is_empty() {
         let refused: Vec<String> = worked.refused.iter().map(Receipt::to_string).collect();
         out.extend_from_slice(b",\"refused\":");
-        serde_json::to_writer(&mut out, &refused).expect("writing to memory can't fail");
+        write_value(&mut out, refused);
     }
     if let Some(waiting_for) = worked.waiting_for {
         out.extend_from_slice(b",\"waiting_for\":");
-        serde_json::to_writer(&mut out, &waiting_for).expect("writing to memory can't fail");
+        write_value(&mut out, waiting_for);
     }
     out.extend_from_slice(b",\"replica_id\":");
-    write_number(&mut out, me.0.into());
+    write_value(&mut out, me.0);
     out.push(b'}');
     out
 }
