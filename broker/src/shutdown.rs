@@ -287,7 +287,9 @@ mod tests {
         let reads = paths.map(|path| tokio::spawn(asked(addr, Method::GET, path)));
         let view = async {
             // Each waiting reader watches the view of the one partition.
-            let views = || running.broker.views().into_keys().find(|at| running.broker.is_watched(*at, 2));
+            let views = || {
+                running.broker.views().into_keys().find(|at| running.broker.inner.replicas.watchers(*at) >= 2)
+            };
             while views().is_none() && !reads.iter().any(tokio::task::JoinHandle::is_finished) {
                 tokio::task::yield_now().await;
             }

@@ -9,16 +9,16 @@ use crate::cluster::watermarks::Ends;
 use crate::metrics::{Metrics, PartitionLabel};
 use crate::peer::endpoints::{Endpoint, Endpoints};
 use crate::peer::link::{LinkError, Links};
-use crate::store::{EventLog, Expired, Form, Kept, Store, StoreError};
+use crate::store::{EventLog, Form, Store, StoreError};
 use pubsub_core::control::image::Image;
-use pubsub_core::control::{CatchUp, Command, Hard, Input, Outcome, Refusal, Status};
+use pubsub_core::control::{CatchUp, Hard, Input, Status};
 use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
 use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::link::{AppendRequest, Kind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -128,44 +128,9 @@ impl Broker {
         self.inner.control.status.borrow().clone()
     }
 
-    /// Returns every endpoint known from the image, discovery, configuration and gossip (in that order of trust).
-    pub fn endpoints(&self) -> BTreeMap<BrokerId, Endpoint> {
-        self.inner.endpoints.all()
-    }
-
-    /// Returns one broker's endpoint.
+    /// Returns a broker's endpoint from the image, discovery, configuration or gossip (in that order of trust).
     pub fn endpoint(&self, id: BrokerId) -> Option<Endpoint> {
         self.inner.endpoints.get(id)
-    }
-
-    /// Asks the controller machine of this broker. Not forwarded: `Refusal::NotController` names who may.
-    ///
-    /// # Errors
-    /// See [`Refusal`]; all but `Unknown` are definite.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not undo the request.
-    pub async fn propose(&self, command: Command) -> Result<Outcome, Refusal> {
-        self.inner.control.propose(command).await
-    }
-
-    /// Asks the controller machine of this broker for several changes, committed together. Answers in order.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not undo the requests.
-    pub async fn propose_all(&self, commands: Vec<Command>) -> Vec<Result<Outcome, Refusal>> {
-        self.inner.control.propose_all(commands).await
-    }
-
-    /// Has this broker go on as the only voter, without those whose volumes are gone for good.
-    ///
-    /// # Errors
-    /// [`Refusal::Conflict`] where that is not needed, or would be wrong.
-    ///
-    /// # Cancel safety
-    /// Dropping the future does not undo the request.
-    pub async fn found_anew(&self, lost: BTreeSet<BrokerId>) -> Result<Outcome, Refusal> {
-        self.inner.control.found_anew(lost).await
     }
 
     /// Appends records to a partition led here and waits as `acks` says, at most `timeout`.
@@ -260,12 +225,6 @@ impl Broker {
         serde_json::from_slice(&answer).map_err(|_| LinkError::NoAnswer)
     }
 
-    /// Looks for what of a log is more, or older, than is to be kept; `None` if it can't be read now.
-    pub(crate) async fn expired(&self, partition: TopicPartition, kept: Kept) -> Option<Expired> {
-        let found = self.inner.store.expired(partition, kept).await;
-        found.inspect_err(|error| tracing::debug!(%partition, %error, "retention could not read a log")).ok()
-    }
-
     /// Has a log that is led here in this term start at `to`.
     pub(crate) async fn trim(&self, partition: TopicPartition, leader_epoch: LeaderEpoch, to: Offset) {
         self.inner.replicas.trim(partition, leader_epoch, to).await;
@@ -279,12 +238,6 @@ impl Broker {
     /// Returns a watch on one replica held here; `None` if there is none.
     pub fn view(&self, partition: TopicPartition) -> Option<watch::Receiver<ReplicaView>> {
         self.inner.replicas.view(partition)
-    }
-
-    /// Returns whether at least so many readers wait for a partition.
-    #[cfg(test)]
-    pub(crate) fn is_watched(&self, partition: TopicPartition, readers: usize) -> bool {
-        self.inner.replicas.watchers(partition) >= readers
     }
 
     /// Returns whether the cluster has reached a feature level; if not, has the controller raise it once all brokers can follow.
@@ -331,11 +284,6 @@ impl Broker {
     /// Returns what asks leaders where their partitions end.
     pub(crate) fn ends(&self) -> &Ends {
         &self.inner.ends
-    }
-
-    /// Returns what reads this broker's recent events.
-    pub fn events(&self) -> &EventLog {
-        &self.inner.events
     }
 
     /// Returns a watch that changes whenever events were kept.

@@ -36,9 +36,7 @@ const FOUNDERS_TOLD_AFTER: Duration = Duration::from_secs(10);
 pub(crate) enum ToControl {
     /// Straight to the machine.
     Input(Input),
-    /// An admin request with the place for its outcome.
-    Propose(Command, oneshot::Sender<Result<Outcome, Refusal>>),
-    /// Several, to be committed together.
+    /// Admin requests to be committed together, each with the place for its outcome.
     ProposeAll(Vec<(Command, oneshot::Sender<Result<Outcome, Refusal>>)>),
     /// Go on as the only voter, without those whose volumes are gone.
     FoundAnew(BTreeSet<BrokerId>, oneshot::Sender<Result<Outcome, Refusal>>),
@@ -61,28 +59,25 @@ pub(crate) struct ControlHandle {
 }
 
 impl ControlHandle {
-    /// Hands an admin request to the machine of this broker.
-    pub(crate) async fn propose(&self, command: Command) -> Result<Outcome, Refusal> {
-        self.ask(|reply| ToControl::Propose(command, reply)).await
-    }
-
-    /// Has this broker go on as the only voter.
+    /// Has this broker go on as the only voter, without those whose volumes are gone for good.
+    ///
+    /// # Errors
+    /// [`Refusal::Conflict`] where that is not needed, or would be wrong.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not undo the request.
     pub(crate) async fn found_anew(&self, lost: BTreeSet<BrokerId>) -> Result<Outcome, Refusal> {
-        self.ask(|reply| ToControl::FoundAnew(lost, reply)).await
-    }
-
-    async fn ask(
-        &self,
-        request: impl FnOnce(oneshot::Sender<Result<Outcome, Refusal>>) -> ToControl,
-    ) -> Result<Outcome, Refusal> {
         let (reply, outcome) = oneshot::channel();
-        if self.inbox.send(request(reply)).await.is_err() {
+        if self.inbox.send(ToControl::FoundAnew(lost, reply)).await.is_err() {
             return Err(Refusal::NotController { controller: None });
         }
         outcome.await.unwrap_or(Err(Refusal::Unknown))
     }
 
-    /// Hands several over at once, and returns their outcomes in order.
+    /// Hands admin requests to this broker's machine, to be committed together, and returns their outcomes in order.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not undo the requests.
     pub(crate) async fn propose_all(&self, commands: Vec<Command>) -> Vec<Result<Outcome, Refusal>> {
         let (mut all, mut outcomes) = (Vec::new(), Vec::new());
         for command in commands {
@@ -229,10 +224,6 @@ impl ControlTask {
                     self.meta.room_again();
                 }
                 self.step(input)
-            }
-            ToControl::Propose(command, reply) => {
-                let ticket = self.ticket(reply);
-                self.step(Input::Propose { ticket, command })
             }
             ToControl::ProposeAll(all) => {
                 let all = all.into_iter().map(|(command, reply)| (self.ticket(reply), command)).collect();

@@ -123,14 +123,6 @@ impl Endpoints {
         all
     }
 
-    pub(crate) fn all(&self) -> BTreeMap<BrokerId, Endpoint> {
-        let sources = self.read();
-        let mut ids: Vec<BrokerId> = sources.image.keys().chain(sources.discovered.keys()).copied().collect();
-        ids.extend(sources.configured.keys().chain(sources.gossiped.keys()));
-        ids.extend(sources.remembered.keys());
-        ids.into_iter().filter_map(|id| Some((id, sources.best(id)?))).collect()
-    }
-
     fn read(&self) -> std::sync::RwLockReadGuard<'_, Sources> {
         self.sources.read().expect("no holder of this lock panics")
     }
@@ -191,7 +183,7 @@ mod tests {
         let endpoints = Endpoints::default();
         endpoints.learn_discovery(&[seen(1, 80)]);
         endpoints.learn_discovery(&[]);
-        assert_eq!(endpoints.all().len(), 1);
+        assert!(endpoints.get(BrokerId(1)).is_some());
     }
 
     #[test]
@@ -203,7 +195,6 @@ mod tests {
         };
         endpoints.write().remembered.insert(BrokerId(1), at(70));
         assert_eq!(endpoints.get(BrokerId(1)), Some(at(70)));
-        assert_eq!(endpoints.all().len(), 1);
         endpoints.learn_gossip(BTreeMap::from([(BrokerId(1), (at(71).api_base, at(71).peer_base))]));
         assert_eq!(endpoints.get(BrokerId(1)), Some(at(71)));
         endpoints.learn_discovery(&[seen(1, 80)]);

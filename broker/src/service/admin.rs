@@ -195,7 +195,7 @@ impl Service {
         let (can_repeat, count) = (proposed.iter().all(repeatable), proposed.len());
         let outcomes = match count {
             0 => Vec::new(),
-            _ => tokio::time::timeout_at(deadline, self.broker.propose_all(proposed))
+            _ => tokio::time::timeout_at(deadline, self.broker.inner.control.propose_all(proposed))
                 .await
                 .unwrap_or_else(|_| vec![Err(Refusal::Unknown); count]),
         };

@@ -53,7 +53,7 @@ impl Service {
     ) -> ServiceResult<(At, BrokerDescription)> {
         self.authorize_recovery(cx, broker)?;
         tracing::warn!(?lost, "cluster recovery requested");
-        let founded = tokio::time::timeout_at(deadline, self.broker.found_anew(lost)).await;
+        let founded = tokio::time::timeout_at(deadline, self.broker.inner.control.found_anew(lost)).await;
         let outcome = founded.unwrap_or(Err(Refusal::Unknown)).map_err(|refused| refusal(&refused));
         cx.audit("cluster.recover", &broker.to_string(), outcome.as_ref().err());
         let at = outcome?.at;

@@ -246,7 +246,7 @@ impl Service {
         {
             return Some(entry.api_base.clone());
         }
-        self.broker.endpoints().remove(&broker).map(|endpoint| endpoint.api_base)
+        self.broker.endpoint(broker).map(|endpoint| endpoint.api_base)
     }
 }
 

@@ -118,7 +118,10 @@ async fn look(
     let since_ms = age_ms.zip(now_ms).map(|(age, now)| now.saturating_sub(age));
     // Half for waiting until a whole extent has expired, and half for trimming several batches together.
     let slack_ms = age_ms.map_or(0, |age| age / SLACK_FRACTION / 2);
-    let Expired { to, oldest_ms } = broker.expired(partition, Kept { bytes, since_ms, slack_ms }).await?;
+    let found = broker.inner.store.expired(partition, Kept { bytes, since_ms, slack_ms }).await;
+    let Expired { to, oldest_ms } = found
+        .inspect_err(|error| tracing::debug!(%partition, %error, "retention could not read a log"))
+        .ok()?;
     if let Some(to) = to {
         broker.trim(partition, leader_epoch, to).await;
     }
