@@ -6,7 +6,7 @@ use crate::cluster::gate::Gate;
 use crate::cluster::groups::GroupsHandle;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::cluster::watermarks::Ends;
-use crate::metrics::{Metrics, PartitionLabel};
+use crate::metrics::Metrics;
 use crate::peer::endpoints::{Endpoint, Endpoints};
 use crate::peer::link::{LinkError, Links};
 use crate::store::{EventLog, Form, Store, StoreError};
@@ -15,7 +15,7 @@ use pubsub_core::control::{CatchUp, Hard, Input, Status};
 use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
-use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
+use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, StoredReplica};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::link::{AppendRequest, Kind};
 use std::collections::BTreeMap;
@@ -286,41 +286,9 @@ impl Broker {
         &self.inner.ends
     }
 
-    /// Returns a watch that changes whenever events were kept.
-    pub fn events_kept(&self) -> watch::Receiver<u64> {
-        self.inner.control.events.clone()
-    }
-
     /// Counts records read for consumers.
     pub(crate) fn count_read(&self, records: u64) {
         self.inner.metrics.records_read.inc_by(records);
-    }
-
-    /// Returns what gossip says of each broker, one JSON object each; hints, for people to look at.
-    pub fn gossip(&self) -> Vec<serde_json::Value> {
-        self.inner.control.gossip.borrow().clone()
-    }
-
-    /// Returns counters of gossip, replication and storage for people.
-    pub fn stats(&self) -> serde_json::Value {
-        let views = self.inner.replicas.views();
-        let led = views.values().filter(|view| view.role == Role::Leader).count();
-        let metrics = &self.inner.metrics;
-        serde_json::json!({
-            "uptime_ms": u64::try_from(self.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX),
-            "gossip": { "known": self.inner.control.gossip.borrow().len() },
-            "replication": {
-                "replicas": views.len(),
-                "leading": led,
-                "metrics": {
-                    "push_attempts": metrics.pushes.get(),
-                    "push_success": metrics.pushes.get().saturating_sub(metrics.pushes_failed.get()),
-                    "push_failed": metrics.pushes_failed.get(),
-                    "bytes_pushed": metrics.bytes_pushed.get(),
-                },
-            },
-            "storage": self.inner.store.stats(),
-        })
     }
 
     /// Returns what is held here of every partition.
@@ -336,67 +304,5 @@ impl Broker {
     /// Completes when the broker begins to stop: whoever waits for records should answer now.
     pub async fn stopping(&self) {
         self.inner.stopping.cancelled().await;
-    }
-
-    /// Returns all metrics in Prometheus' text format.
-    pub fn metrics_text(&self) -> String {
-        self.observe();
-        self.inner.metrics.text()
-    }
-
-    fn observe_replicas(&self, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
-        let (metrics, signed) =
-            (&self.inner.metrics, |number: u64| i64::try_from(number).unwrap_or(i64::MAX));
-        let (mut below, mut replicas) = (0, Vec::new());
-        for (at, view) in views {
-            let Some(topic) = image.topics.get(&at.topic) else { continue };
-            let entry = image.partition(*at);
-            // An ISR at its minimum keeps a member that is gone, and writes wait for it.
-            let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
-            let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
-            let led = in_sync.filter(|_| view.role == Role::Leader);
-            below +=
-                i64::from(led.is_some_and(|(entry, in_sync)| in_sync < entry.floor(&topic.config) as usize));
-            replicas.push((is_healthy, &topic.name, at.partition, view, led.map(|(_, in_sync)| in_sync)));
-        }
-        metrics.partitions_below_min_isr.set(below);
-        for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
-            family.clear();
-        }
-        replicas.sort_unstable_by_key(|(is_healthy, topic, partition, ..)| (*is_healthy, *topic, *partition));
-        for (_, topic, partition, view, in_sync) in replicas.into_iter().take(metrics.partitions_max) {
-            let label = PartitionLabel { topic: topic.to_string(), partition };
-            metrics.high_watermark.get_or_create(&label).set(signed(view.high_watermark));
-            metrics.log_end.get_or_create(&label).set(signed(view.log_end));
-            if let Some(in_sync) = in_sync {
-                metrics.isr_size.get_or_create(&label).set(signed(in_sync as u64));
-            }
-        }
-    }
-
-    /// Sets the gauges that are read from state.
-    fn observe(&self) {
-        let (metrics, status) = (&self.inner.metrics, self.status());
-
-        let count = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
-        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        metrics.controller_epoch.set(signed(status.epoch.0));
-        metrics.later_waiting.set(count(self.inner.delayed.waiting()));
-        metrics.is_controller.set(i64::from(status.leading));
-        metrics.registered.set(i64::from(status.registered));
-        let views = self.inner.replicas.views();
-        metrics.partitions_held.set(count(views.len()));
-        let Some(image) = self.image() else { return };
-        self.observe_replicas(&image, &views);
-        let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
-        metrics
-            .partitions_without_leader
-            .set(count(partitions.filter(|entry| entry.leader.is_none()).count()));
-        metrics.brokers_down.set(count(image.missed().count()));
-        let store = self.inner.store.stats();
-        metrics.store_free_bytes.set(signed(store.free_bytes));
-        metrics.store_free_bytes_min.set(signed(store.free_bytes_min));
-        metrics.store_wal_bytes.set(signed(store.wal_bytes));
-        metrics.store_commits.set(signed(store.commits));
     }
 }

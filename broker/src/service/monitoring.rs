@@ -1,13 +1,15 @@
 //! Load and metrics of brokers.
 
 use crate::cluster::broker::Broker;
-use crate::metrics::{CauseLabel, GroupLabel, StateLabel};
+use crate::metrics::{CauseLabel, GroupLabel, PartitionLabel, StateLabel};
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceResult;
 use pubsub_core::control::Status;
+use pubsub_core::control::image::Image;
 use pubsub_core::group::{GroupReply, GroupRequest};
-use pubsub_core::ids::{BrokerId, GroupId, TopicName};
+use pubsub_core::ids::{BrokerId, GroupId, TopicName, TopicPartition};
+use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -120,19 +122,37 @@ impl Monitor<'_> {
         self.0.broker.status()
     }
 
-    /// See [`Broker::gossip`].
+    /// Returns what gossip knows of each broker, one JSON object each; hints for people.
     pub(crate) fn gossip(&self) -> Vec<Value> {
-        self.0.broker.gossip()
+        self.0.broker.inner.control.gossip.borrow().clone()
     }
 
-    /// See [`Broker::stats`].
+    /// Returns counters of gossip, replication and storage for people.
     pub(crate) fn stats(&self) -> Value {
-        self.0.broker.stats()
+        let inner = &self.0.broker.inner;
+        let views = inner.replicas.views();
+        let led = views.values().filter(|view| view.role == Role::Leader).count();
+        let metrics = &inner.metrics;
+        serde_json::json!({
+            "uptime_ms": u64::try_from(inner.started.elapsed().as_millis()).unwrap_or(u64::MAX),
+            "gossip": { "known": inner.control.gossip.borrow().len() },
+            "replication": {
+                "replicas": views.len(),
+                "leading": led,
+                "metrics": {
+                    "push_attempts": metrics.pushes.get(),
+                    "push_success": metrics.pushes.get().saturating_sub(metrics.pushes_failed.get()),
+                    "push_failed": metrics.pushes_failed.get(),
+                    "bytes_pushed": metrics.bytes_pushed.get(),
+                },
+            },
+            "storage": inner.store.stats(),
+        })
     }
 
     /// Returns a watch that changes with each new cluster event.
     pub(crate) fn events_kept(&self) -> watch::Receiver<u64> {
-        self.0.broker.events_kept()
+        self.0.broker.inner.control.events.clone()
     }
 
     /// Returns a broker's load.
@@ -151,10 +171,11 @@ impl Monitor<'_> {
     pub(crate) fn metrics_text(&self) -> String {
         let (broker, memory) = (&self.0.broker, &self.0.memory);
         show_lags(broker);
-        let (metrics, gauge) = (&broker.inner.metrics, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
+        show_state(broker);
+        let metrics = &broker.inner.metrics;
         metrics.memory_request_bytes.set(gauge(memory.request_bytes()));
         metrics.memory_response_bytes.set(gauge(memory.response_bytes()));
-        broker.metrics_text()
+        metrics.text()
     }
 
     /// Returns when each group's hold of a topic ends, seconds since 1970, by `topic|group`; what is known in time.
@@ -205,15 +226,14 @@ fn show_lags(broker: &Broker) {
     for lag in lags.iter().filter(|lag| coordinated.contains(&lag.coordinated_in)) {
         let (group, topic, open) = (lag.group.to_string(), lag.topic.to_string(), lag.open);
         let label = GroupLabel { group: group.clone(), topic: topic.clone() };
-        let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        metrics.group_lag.get_or_create(&label).set(signed(lag.records));
+        metrics.group_lag.get_or_create(&label).set(gauge(lag.records));
         let Some(open) = open else { continue };
         if let Some(seconds) = lag.oldest_seconds {
-            metrics.group_oldest.get_or_create(&label).set(signed(seconds));
+            metrics.group_oldest.get_or_create(&label).set(gauge(seconds));
         }
         let with = |state| StateLabel { group: group.clone(), topic: topic.clone(), state };
         for (state, count) in [("out", open.out), ("waiting", open.waiting), ("dying", open.dying)] {
-            metrics.group_open.get_or_create(&with(state)).set(signed(count));
+            metrics.group_open.get_or_create(&with(state)).set(gauge(count));
         }
         for (cause, count) in [("failed", open.failed), ("silent", open.silent)] {
             let label = CauseLabel { group: group.clone(), topic: topic.clone(), cause };
@@ -225,4 +245,57 @@ fn show_lags(broker: &Broker) {
         let skipped = metrics.group_skipped_dead_letters.get_or_create(&label);
         skipped.inner().store(open.skipped_dead_letters, Ordering::Relaxed);
     }
+}
+
+/// Sets the gauges that are read from state.
+fn show_state(broker: &Broker) {
+    let (metrics, status) = (&broker.inner.metrics, broker.status());
+    metrics.controller_epoch.set(gauge(status.epoch.0));
+    metrics.later_waiting.set(gauge(broker.inner.delayed.waiting()));
+    metrics.is_controller.set(i64::from(status.leading));
+    metrics.registered.set(i64::from(status.registered));
+    let views = broker.inner.replicas.views();
+    metrics.partitions_held.set(gauge(views.len()));
+    let Some(image) = broker.image() else { return };
+    show_replicas(broker, &image, &views);
+    let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
+    metrics.partitions_without_leader.set(gauge(partitions.filter(|entry| entry.leader.is_none()).count()));
+    metrics.brokers_down.set(gauge(image.missed().count()));
+    let store = broker.inner.store.stats();
+    metrics.store_free_bytes.set(gauge(store.free_bytes));
+    metrics.store_free_bytes_min.set(gauge(store.free_bytes_min));
+    metrics.store_wal_bytes.set(gauge(store.wal_bytes));
+    metrics.store_commits.set(gauge(store.commits));
+}
+
+fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
+    let metrics = &broker.inner.metrics;
+    let (mut below, mut replicas) = (0, Vec::new());
+    for (at, view) in views {
+        let Some(topic) = image.topics.get(&at.topic) else { continue };
+        let entry = image.partition(*at);
+        // An ISR at its minimum keeps a member that is gone, and writes wait for it.
+        let in_sync = entry.map(|entry| (entry, image.count_alive(&entry.isr)));
+        let is_healthy = in_sync.is_some_and(|(entry, in_sync)| in_sync >= entry.replicas.len());
+        let led = in_sync.filter(|_| view.role == Role::Leader);
+        below += i64::from(led.is_some_and(|(entry, in_sync)| in_sync < entry.floor(&topic.config) as usize));
+        replicas.push((is_healthy, &topic.name, at.partition, view, led.map(|(_, in_sync)| in_sync)));
+    }
+    metrics.partitions_below_min_isr.set(below);
+    for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
+        family.clear();
+    }
+    replicas.sort_unstable_by_key(|(is_healthy, topic, partition, ..)| (*is_healthy, *topic, *partition));
+    for (_, topic, partition, view, in_sync) in replicas.into_iter().take(metrics.partitions_max) {
+        let label = PartitionLabel { topic: topic.to_string(), partition };
+        metrics.high_watermark.get_or_create(&label).set(gauge(view.high_watermark));
+        metrics.log_end.get_or_create(&label).set(gauge(view.log_end));
+        if let Some(in_sync) = in_sync {
+            metrics.isr_size.get_or_create(&label).set(gauge(in_sync));
+        }
+    }
+}
+
+fn gauge(number: impl TryInto<i64>) -> i64 {
+    number.try_into().unwrap_or(i64::MAX)
 }
