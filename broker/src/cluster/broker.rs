@@ -269,16 +269,16 @@ impl Broker {
         self.inner.store.read_as(partition, from, end, (bytes_max, Form::Plain)).await
     }
 
-    /// Asks the coordinator of a group, wherever it is. Looks for it until shortly before `until`; whoever waits no longer
-    /// than that can tell a coordinator that was not found from one that did not answer.
+    /// Asks the coordinator of a group once, wherever it is.
     ///
     /// # Errors
-    /// See [`GroupError`].
+    /// See [`GroupError`]. No response by `until` is `Unavailable`, even for a write that may still be applied.
     ///
     /// # Cancel safety
     /// Dropping the future does not undo the request.
     pub async fn group(&self, request: GroupRequest, until: Instant) -> Result<GroupReply, GroupError> {
-        self.inner.groups.ask(request, until).await
+        let asked = tokio::time::timeout_at(until, self.inner.groups.ask(request, until)).await;
+        asked.unwrap_or(Err(GroupError::Unavailable))
     }
 
     /// Returns what asks leaders where their partitions end.

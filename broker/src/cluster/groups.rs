@@ -7,6 +7,7 @@ mod task;
 mod topic;
 
 pub(crate) use task::{Grave, task};
+pub(crate) use topic::coordinator;
 
 use crate::cluster::control::ControlHandle;
 use crate::peer::link::{LinkError, Links};
@@ -51,7 +52,8 @@ pub(crate) struct GroupsHandle {
 }
 
 impl GroupsHandle {
-    /// Asks the coordinator of a reader, wherever it is; looks for it again while leadership moves.
+    /// Asks the coordinator of a reader, wherever it is. Looks for it until shortly before `until`, so that a caller who waits no
+    /// longer than that can tell a coordinator that was not found from one that did not respond.
     pub(crate) async fn ask(&self, request: GroupRequest, until: Instant) -> Answer {
         if request == GroupRequest::List {
             return self.list().await;
@@ -84,9 +86,7 @@ impl GroupsHandle {
 
     async fn list_here(&self) -> Answer {
         let mut names = BTreeSet::new();
-        let image = self.control.images.borrow().clone();
-        let led = image.as_deref().map(|image| led_by(image, self.me)).unwrap_or_default();
-        for (partition, _) in led {
+        for partition in self.coordinated() {
             if let GroupReply::Listed { groups } = self.ask_here(partition, GroupRequest::List).await? {
                 names.extend(groups);
             }
@@ -129,16 +129,10 @@ impl GroupsHandle {
         loop {
             let mut images = self.control.images.clone();
             let image = images.borrow_and_update().clone();
-            let answer = match image.as_deref().and_then(groups_topic) {
-                // The controller makes the topic soon after the cluster has begun.
+            let answer = match image.and_then(|image| coordinator(&image, partition)) {
                 None => Err(GroupError::Unavailable),
-                Some((_, topic)) => {
-                    match topic.partitions.get(partition as usize).and_then(|entry| entry.leader) {
-                        None => Err(GroupError::Unavailable),
-                        Some(leader) if leader == self.me => self.ask_here(partition, request.clone()).await,
-                        Some(leader) => self.remote(leader, &request).await,
-                    }
-                }
+                Some(leader) if leader == self.me => self.ask_here(partition, request.clone()).await,
+                Some(leader) => self.remote(leader, &request).await,
             };
             match answer {
                 Err(GroupError::Unavailable) if Instant::now() < deadline => {

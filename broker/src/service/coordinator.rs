@@ -54,7 +54,8 @@ impl Service {
     pub(super) async fn group(&self, mut request: GroupRequest, until: Instant) -> ServiceResult<GroupReply> {
         let mut perhaps_done = false;
         loop {
-            let asked = tokio::time::timeout_at(until, self.broker.group(request.clone(), until)).await;
+            let asked =
+                tokio::time::timeout_at(until, self.broker.inner.groups.ask(request.clone(), until)).await;
             let error = match asked {
                 Ok(Ok(reply)) => return Ok(reply),
                 Ok(Err(error)) => error,
@@ -92,11 +93,6 @@ pub(super) fn patience() -> Instant {
 }
 
 impl Service {
-    /// Asks a coordinator without retries, for clients that retry by themselves.
-    pub(super) async fn group_once(&self, request: GroupRequest) -> Result<GroupReply, GroupError> {
-        crate::cluster::groups::members::ask(&self.broker, request).await
-    }
-
     /// Asks a group's coordinator for its state.
     pub(super) async fn describe_group(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
         match self.group(GroupRequest::Describe { group: group.clone() }, patience()).await? {

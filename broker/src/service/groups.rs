@@ -138,7 +138,8 @@ pub(crate) async fn commit(
     Ok(Committed { topic, partition, committed, next_offset, replica_id: service.id })
 }
 
-fn behind(committed: i64) -> Offset {
+/// Returns the offset that is read after a committed one.
+pub(super) fn behind(committed: i64) -> Offset {
     u64::try_from(committed.saturating_add(1)).unwrap_or_default()
 }
 

@@ -1,15 +1,16 @@
 //! Group members that keep a generation, and hear of a new assignment through their heartbeat, as Kafka's do. They retry by
 //! themselves.
 
+use crate::cluster::groups::coordinator;
+use crate::cluster::groups::members::ask;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
 use pubsub_core::control::image::Image;
-use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Subscribed};
+use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Reply, Request, Subscribed};
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId};
-use pubsub_core::limits::GROUPS_TOPIC;
 use pubsub_core::wire::error::ErrorCode;
 use std::sync::Arc;
 
@@ -56,14 +57,7 @@ impl Member {
 impl Service {
     /// Returns the broker that coordinates a group.
     pub(crate) fn coordinator_of(&self, group: GroupId) -> Option<BrokerId> {
-        let partition = usize::try_from(partition_of(&Reader::Group(group))).ok()?;
-        self.broker
-            .image()?
-            .topic_by_name(&GROUPS_TOPIC.try_into().ok()?)?
-            .1
-            .partitions
-            .get(partition)?
-            .leader
+        coordinator(&*self.broker.image()?, partition_of(&Reader::Group(group)))
     }
 
     /// Joins the topics that exist, each with the partitions that the member still reads, and returns its new generation.
@@ -90,7 +84,14 @@ impl Service {
                 Err(error) => return Err(Refused::Topic(error)),
             }
         }
-        Ok(self.members.join(id, protocol, subscribed, session_ms).await?)
+        match self
+            .members
+            .request(Request::Join { member: id, protocol, topics: subscribed, session_ms })
+            .await?
+        {
+            Reply::Joined(generation) => Ok(generation),
+            _ => Err(GroupError::Unavailable.into()),
+        }
     }
 
     /// Returns a member's topics and partitions.
@@ -104,14 +105,15 @@ impl Service {
         if let Ok(assignment) = self.members.assignment(id.clone(), member.generation).await {
             may_keep(cx, &assignment)?;
         }
-        Ok(self.members.heartbeat(id, member.generation).await?)
+        self.members.request(Request::Heartbeat { member: id, generation: member.generation }).await?;
+        Ok(())
     }
 
     pub(crate) async fn leave(&self, cx: &Context, group: &str, names: &[String]) -> Result<(), Refused> {
         cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
         for name in names {
             let member = Member { group: group.to_owned(), name: name.clone(), generation: -1 };
-            self.members.leave(member.authorized(cx)?).await?;
+            self.members.request(Request::Leave { member: member.authorized(cx)? }).await?;
         }
         Ok(())
     }
@@ -130,7 +132,11 @@ impl Service {
             results.push(at.map(|at| allowed.push((at, *next))).map_err(Refused::Topic));
         }
         let consumer = ConsumerId::try_from(member.name.as_str()).ok();
-        let committed = self.members.commit(group, consumer, member.generation, allowed).await;
+        let commit = Request::Commit { group, consumer, generation: member.generation, offsets: allowed };
+        let committed = match self.members.request(commit).await {
+            Ok(Reply::Committed(committed)) => committed,
+            _ => vec![Err(GroupError::Unknown); results.len()],
+        };
         for (result, committed) in results.iter_mut().filter(|result| result.is_ok()).zip(committed) {
             *result = committed.map_err(Refused::from);
         }
@@ -145,7 +151,7 @@ impl Service {
     ) -> Result<(Option<GroupDescription>, Arc<Image>), Refused> {
         let group = authorized_group(cx, group)?;
         let image = self.broker.image().ok_or(GroupError::Unavailable)?;
-        match self.group_once(GroupRequest::Describe { group }).await {
+        match ask(&self.broker, GroupRequest::Describe { group }).await {
             Ok(GroupReply::Described(mut described)) => {
                 cx.hide_unseen(&mut described, &image);
                 Ok((Some(described), image))

@@ -183,18 +183,16 @@ impl Monitor<'_> {
         let until = Instant::now() + GROUPS_WAIT;
         let (mut leases, now) =
             (BTreeMap::new(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
-        let Ok(Ok(GroupReply::Listed { groups })) =
-            tokio::time::timeout_at(until, self.0.broker.group(GroupRequest::List, until)).await
-        else {
+        let Ok(GroupReply::Listed { groups }) = self.0.broker.group(GroupRequest::List, until).await else {
             return leases;
         };
         let Some(image) = self.0.broker.image() else { return leases };
         let looks = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
             let request = GroupRequest::Describe { group: group.clone() };
-            (group, tokio::time::timeout_at(until, self.0.broker.group(request, until)).await)
+            (group, self.0.broker.group(request, until).await)
         });
         for (group, outcome) in futures::future::join_all(looks).await {
-            let Ok(Ok(GroupReply::Described(description))) = outcome else { continue };
+            let Ok(GroupReply::Described(description)) = outcome else { continue };
             for member in &description.members {
                 let ends = now + Duration::from_millis(member.expires_in_ms).as_secs_f64();
                 for entry in member.assigned.iter().filter_map(|(topic, _)| image.topics.get(topic)) {

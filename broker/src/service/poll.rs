@@ -6,6 +6,7 @@ use crate::service::coordinator::unexpected_reply;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
 use crate::service::fetch::rotation::Filled;
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
+use crate::service::groups::behind;
 use crate::service::topics::Topic;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, Offset, TopicPartition};
@@ -156,16 +157,18 @@ impl Poll<'_> {
         let given = self.wanted.from.all.is_some() && !matches!(self.wanted.reader, Reader::Group(_));
         let reply = if given {
             // Its position is only shown: without a coordinator it can be read all the same.
-            let until = Instant::now() + POSITION_WAIT;
-            let soon = tokio::time::timeout_at(until, self.service.broker.group(join, until)).await;
-            soon.unwrap_or(Err(GroupError::Unavailable)).or_else(|error| match error {
-                GroupError::Unavailable | GroupError::Unknown => Ok(self.nothing_finished()),
-                other => Err(group_error(&other)),
-            })?
+            match self.service.broker.group(join, Instant::now() + POSITION_WAIT).await {
+                Err(GroupError::Unavailable | GroupError::Unknown) => None,
+                reply => Some(reply.map_err(|error| group_error(&error))?),
+            }
         } else {
-            self.service.group(join, patience).await?
+            Some(self.service.group(join, patience).await?)
         };
-        let GroupReply::Joined { partitions, .. } = reply else { return Err(unexpected_reply()) };
+        let partitions = match reply {
+            Some(GroupReply::Joined { partitions, .. }) => partitions,
+            Some(_) => return Err(unexpected_reply()),
+            None => (0..self.topic.partitions()).map(|partition| (partition, -1)).collect(),
+        };
         if let Some(wanted) = self.wanted.partition
             && !partitions.iter().any(|(partition, _)| *partition == wanted)
         {
@@ -174,22 +177,13 @@ impl Poll<'_> {
         let chosen =
             partitions.into_iter().filter(|(no, _)| self.wanted.partition.is_none_or(|wanted| wanted == *no));
         let cursor = |(partition, committed): (u32, i64)| {
-            let behind = u64::try_from(committed.saturating_add(1)).unwrap_or_default();
             let at = TopicPartition { topic: self.topic.id, partition };
-            Cursor { committed, ..Cursor::new(at, self.wanted.from.of(partition).unwrap_or(behind)) }
+            Cursor {
+                committed,
+                ..Cursor::new(at, self.wanted.from.of(partition).unwrap_or(behind(committed)))
+            }
         };
         Ok(chosen.map(cursor).collect())
-    }
-
-    fn nothing_finished(&self) -> GroupReply {
-        let partitions = (0..self.topic.partitions()).map(|partition| (partition, -1)).collect();
-        GroupReply::Joined {
-            member_epoch: 0,
-            partitions,
-            by_others: vec![],
-            positioned: vec![],
-            session_timeout_ms: GROUP_SESSION_MS,
-        }
     }
 }
 

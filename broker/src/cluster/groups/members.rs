@@ -4,10 +4,9 @@ use crate::cluster::broker::Broker;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use pubsub_core::control::Ticket;
-use pubsub_core::group::classic::{self, Action, Assignment, Input, MemberError, MemberId};
-use pubsub_core::group::classic::{Reply, Request, Subscribed};
+use pubsub_core::group::classic::{self, Action, Assignment, Input, MemberError, MemberId, Reply, Request};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
-use pubsub_core::ids::{ConsumerId, GroupId, TopicId, TopicPartition};
+use pubsub_core::ids::TopicId;
 use pubsub_core::limits::INBOX_MAX;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -35,20 +34,6 @@ impl Members {
         Self(tx)
     }
 
-    /// Returns the member's new generation.
-    pub(crate) async fn join(
-        &self,
-        member: MemberId,
-        protocol: String,
-        topics: Vec<Subscribed>,
-        session_ms: u64,
-    ) -> Result<i32, MemberError> {
-        match self.request(Request::Join { member, protocol, topics, session_ms }).await? {
-            Reply::Joined(generation) => Ok(generation),
-            _ => Err(GroupError::Unavailable.into()),
-        }
-    }
-
     /// Returns the member's topics and partitions, without asking the coordinator.
     pub(crate) async fn assignment(
         &self,
@@ -58,30 +43,7 @@ impl Members {
         self.send(|reply| Message::Assignment(member, generation, reply)).await
     }
 
-    pub(crate) async fn heartbeat(&self, member: MemberId, generation: i32) -> Result<(), MemberError> {
-        self.request(Request::Heartbeat { member, generation }).await.map(drop)
-    }
-
-    pub(crate) async fn leave(&self, member: MemberId) -> Result<(), MemberError> {
-        self.request(Request::Leave { member }).await.map(drop)
-    }
-
-    /// Returns one result for each offset.
-    pub(crate) async fn commit(
-        &self,
-        group: GroupId,
-        consumer: Option<ConsumerId>,
-        generation: i32,
-        offsets: Vec<(TopicPartition, i64)>,
-    ) -> Vec<Result<(), GroupError>> {
-        let count = offsets.len();
-        match self.request(Request::Commit { group, consumer, generation, offsets }).await {
-            Ok(Reply::Committed(results)) => results,
-            _ => vec![Err(GroupError::Unknown); count],
-        }
-    }
-
-    async fn request(&self, request: Request) -> Result<Reply, MemberError> {
+    pub(crate) async fn request(&self, request: Request) -> Result<Reply, MemberError> {
         self.send(|reply| Message::Request(request, reply)).await
     }
 
@@ -131,6 +93,5 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
 
 /// Sends a request to its coordinator, and gives up in time for a Kafka client to retry.
 pub(crate) async fn ask(broker: &Broker, request: GroupRequest) -> Result<GroupReply, GroupError> {
-    let until = Instant::now() + TIMEOUT;
-    tokio::time::timeout_at(until, broker.group(request, until)).await.unwrap_or(Err(GroupError::Unavailable))
+    broker.group(request, Instant::now() + TIMEOUT).await
 }

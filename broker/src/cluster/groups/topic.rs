@@ -19,6 +19,11 @@ pub(super) fn groups_topic(image: &Image) -> Option<(TopicId, &Arc<TopicEntry>)>
     image.topic_by_name(&NAME)
 }
 
+/// Returns the broker that coordinates the groups of a partition. The controller creates the topic soon after the cluster starts.
+pub(crate) fn coordinator(image: &Image, partition: u32) -> Option<BrokerId> {
+    groups_topic(image)?.1.partitions.get(partition as usize)?.leader
+}
+
 /// Returns the partitions of the internal topic that `me` leads, with their leader epochs.
 pub(super) fn led_by(image: &Image, me: BrokerId) -> BTreeMap<u32, LeaderEpoch> {
     let Some((_, topic)) = groups_topic(image) else { return BTreeMap::new() };
