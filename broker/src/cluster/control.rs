@@ -14,7 +14,7 @@ use futures::future::join_all;
 use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{Action, Command, Control, Event, Hard, Input, Outcome, Refusal, Status, Ticket};
-use pubsub_core::ids::{BrokerId, ClusterId, StorageId};
+use pubsub_core::ids::{BrokerId, ClusterId};
 use pubsub_core::limits::{INBOX_MAX, MESSAGES_BYTES_MAX, MESSAGES_MAX, PROTO};
 use pubsub_core::wire::internal::{Message, MessageBundle, PeerHeader};
 use std::collections::{BTreeMap, BTreeSet};
@@ -96,10 +96,7 @@ impl ControlHandle {
 
 /// Everything that the control task is made of.
 pub(crate) struct ControlTask {
-    machine: Control,
-    meta: MetaStore,
-    me: BrokerId,
-    storage_id: StorageId,
+    parts: ControlParts,
     inbox: mpsc::Receiver<ToControl>,
     to_self: mpsc::Sender<ToControl>,
     status: watch::Sender<Status>,
@@ -120,17 +117,13 @@ pub(crate) struct ControlTask {
     next_ticket: u64,
     /// To each broker one for small messages and one for metadata, which heartbeats must not wait for.
     outboxes: BTreeMap<(BrokerId, bool), mpsc::Sender<Message>>,
-    endpoints: Endpoints,
-    peers: PeerClient,
-    fatal: CancellationToken,
-    started: Instant,
-    timeout_scale: u32,
 }
 
 /// What [`task`] needs.
 pub(crate) struct ControlParts {
     pub(crate) machine: Control,
     pub(crate) meta: MetaStore,
+    /// As it was at the start; the machine has the current state.
     pub(crate) hard: Hard,
     pub(crate) endpoints: Endpoints,
     pub(crate) peers: PeerClient,
@@ -157,10 +150,6 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         pauses: broadcast::Sender::new(MESSAGES_MAX),
     };
     let task = ControlTask {
-        machine: parts.machine,
-        meta: parts.meta,
-        me: parts.hard.broker_id,
-        storage_id: parts.hard.storage_id,
         inbox,
         to_self,
         status,
@@ -178,11 +167,7 @@ pub(crate) fn task(parts: ControlParts) -> (ControlTask, ControlHandle) {
         stopping: None,
         next_ticket: 0,
         outboxes: BTreeMap::new(),
-        endpoints: parts.endpoints,
-        peers: parts.peers,
-        fatal: parts.fatal,
-        started: parts.started,
-        timeout_scale: parts.timeout_scale,
+        parts,
     };
     (task, handle)
 }
@@ -195,7 +180,7 @@ impl ControlTask {
     pub(crate) async fn run(mut self, cancel: CancellationToken) -> anyhow::Result<()> {
         let mut arrived = Vec::new();
         loop {
-            let due = self.started + Duration::from_millis(self.machine.deadline());
+            let due = self.parts.started + Duration::from_millis(self.parts.machine.deadline());
             // The inbox goes first: a process that was paused must see what arrived before its timers fire.
             tokio::select! {
                 biased;
@@ -214,14 +199,15 @@ impl ControlTask {
     }
 
     fn now(&self) -> Mono {
-        u64::try_from(self.started.elapsed().as_millis()).expect("milliseconds since the start fit 64 bits")
+        u64::try_from(self.parts.started.elapsed().as_millis())
+            .expect("milliseconds since the start fit 64 bits")
     }
 
     fn take(&mut self, item: ToControl) -> anyhow::Result<()> {
         match item {
             ToControl::Input(input) => {
                 if matches!(input, Input::Storage { healthy: true }) {
-                    self.meta.room_again();
+                    self.parts.meta.room_again();
                 }
                 self.step(input)
             }
@@ -249,21 +235,21 @@ impl ControlTask {
 
     fn step(&mut self, input: Input) -> anyhow::Result<()> {
         let mut applied = None;
-        for action in self.machine.step(self.now(), input) {
+        for action in self.parts.machine.step(self.now(), input) {
             if let Action::Apply(image) = &action {
                 applied = Some(image.clone());
             }
             self.perform(action)?;
         }
         let events = std::mem::take(&mut self.events_now);
-        self.news.lines(self.me, &events, applied.as_deref()).iter().for_each(Line::log);
+        self.news.lines(self.parts.hard.broker_id, &events, applied.as_deref()).iter().for_each(Line::log);
         self.keep_events(&events)
     }
 
     fn perform(&mut self, action: Action) -> anyhow::Result<()> {
         match action {
             Action::Persist(hard) => {
-                self.meta.persist(&hard).map_err(|error| {
+                self.parts.meta.persist(&hard).map_err(|error| {
                     anyhow::Error::new(error)
                         .context("election state could not be synced to disk; the process must exit")
                 })?;
@@ -272,7 +258,7 @@ impl ControlTask {
             }
             Action::Send { to, message } => self.send(to, message),
             Action::Apply(image) => {
-                self.endpoints.learn_image(&image);
+                self.parts.endpoints.learn_image(&image);
                 self.images.send_replace(Some(image));
             }
             Action::Reply { ticket, result } => {
@@ -306,7 +292,7 @@ impl ControlTask {
         if events.is_empty() {
             return Ok(());
         }
-        match self.meta.append_events(crate::clock::wall_ms(), events) {
+        match self.parts.meta.append_events(crate::clock::wall_ms(), events) {
             Ok(newest) => drop(self.events.send_replace(newest)),
             Err(StoreError::DiskFull) => tracing::debug!("the disk is full: events were not stored"),
             Err(error) if error.is_passing() => tracing::warn!(%error, "events were not stored"),
@@ -319,12 +305,12 @@ impl ControlTask {
     }
 
     fn publish(&mut self) {
-        let status = self.machine.status(self.now());
+        let status = self.parts.machine.status(self.now());
         self.status.send_if_modified(|known| std::mem::replace(known, status.clone()) != status);
         if Instant::now() >= self.gossip_due {
             self.gossip_due = Instant::now() + Duration::from_secs(1);
-            self.endpoints.learn_gossip(self.machine.peers());
-            self.endpoints.learn_kafka(&self.machine.gossip());
+            self.parts.endpoints.learn_gossip(self.parts.machine.peers());
+            self.parts.endpoints.learn_kafka(&self.parts.machine.gossip());
             let known = self.hearsay();
             self.gossip.send_replace(known);
             self.tell_of_founders();
@@ -338,8 +324,8 @@ impl ControlTask {
 
     /// Says whom a new cluster waits for: nothing works until all of its founders have met.
     fn tell_of_founders(&mut self) {
-        let missing = self.machine.awaited_founders();
-        if self.started.elapsed() < FOUNDERS_TOLD_AFTER || missing == self.missing_founders {
+        let missing = self.parts.machine.awaited_founders();
+        if self.parts.started.elapsed() < FOUNDERS_TOLD_AFTER || missing == self.missing_founders {
             return;
         }
         if !missing.is_empty() {
@@ -355,7 +341,7 @@ impl ControlTask {
     /// Returns what gossip knows, each broker with how fresh it is: people read it, nothing acts on it.
     fn hearsay(&mut self) -> Vec<serde_json::Value> {
         let now = Instant::now();
-        let entries = self.machine.gossip();
+        let entries = self.parts.machine.gossip();
         let known = entries.iter().map(|entry| {
             let (counter, heard) = self.heard.entry(entry.id).or_insert((entry.counter, now));
             if *counter != entry.counter {
@@ -363,7 +349,7 @@ impl ControlTask {
             }
             let silence = now.duration_since(*heard);
             let status = match silence {
-                _ if entry.id == self.me || silence < GOSSIP_SUSPECT => "alive",
+                _ if entry.id == self.parts.hard.broker_id || silence < GOSSIP_SUSPECT => "alive",
                 _ if silence < GOSSIP_DEAD => "suspect",
                 _ => "dead",
             };
@@ -382,21 +368,20 @@ impl ControlTask {
             let waiting = if message.holds_image() { 1 } else { MESSAGES_MAX };
             let (outbox, messages) = mpsc::channel(waiting);
             let sender = Sender {
-                to,
                 header: PeerHeader {
                     cluster_id: None,
-                    from: self.me,
-                    from_storage: self.storage_id,
+                    from: self.parts.hard.broker_id,
+                    from_storage: self.parts.hard.storage_id,
                     to,
                     proto: PROTO,
                 },
                 cluster: self.cluster.subscribe(),
-                endpoints: self.endpoints.clone(),
-                peers: self.peers.clone(),
+                endpoints: self.parts.endpoints.clone(),
+                peers: self.parts.peers.clone(),
                 control: self.to_self.clone(),
-                timeout: Duration::from_millis(400) * self.timeout_scale,
+                timeout: Duration::from_millis(400) * self.parts.timeout_scale,
             };
-            tokio::spawn(sender.run(messages, self.fatal.clone()));
+            tokio::spawn(sender.run(messages, self.parts.fatal.clone()));
             outbox
         });
         // Full means that the peer hangs: the machine expects loss and sends again.
@@ -406,7 +391,6 @@ impl ControlTask {
 
 /// Sends one peer's messages in order, as many at once as wait.
 struct Sender {
-    to: BrokerId,
     header: PeerHeader,
     cluster: watch::Receiver<Option<ClusterId>>,
     endpoints: Endpoints,
@@ -457,7 +441,7 @@ impl Sender {
 
     /// Sends to the address that answered last. After a failure it is the turn of the next one, if several are known.
     async fn deliver(&self, body: &Bytes, number: u64, turn: &mut usize) {
-        let known = self.endpoints.every(self.to);
+        let known = self.endpoints.every(self.header.to);
         for _ in 0..known.len() {
             let peer_base = &known[*turn % known.len()].peer_base;
             let sent = self.post(peer_base, body, number).await;
@@ -468,15 +452,15 @@ impl Sender {
             match sent {
                 Err(PeerError::Refused) => continue,
                 Ok(answer) => {
-                    tracing::debug!(peer = %self.to, status = %answer.status, "a peer refused messages");
+                    tracing::debug!(peer = %self.header.to, status = %answer.status, "a peer refused messages");
                 }
-                Err(error) => tracing::debug!(peer = %self.to, %error, "messages were not delivered"),
+                Err(error) => tracing::debug!(peer = %self.header.to, %error, "messages were not delivered"),
             }
             return;
         }
         if !known.is_empty() {
             // Nothing listens there: its process is gone, which is worth more than silence. A full inbox loses a hint only.
-            let _ = self.control.try_send(ToControl::Input(Input::Unreachable { peer: self.to }));
+            let _ = self.control.try_send(ToControl::Input(Input::Unreachable { peer: self.header.to }));
         }
     }
 }

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -86,7 +87,6 @@ pub(crate) fn task(
     expiry_ms: Option<u64>,
 ) -> (GroupsTask, GroupsHandle, mpsc::Receiver<Grave>) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
-    let control_here = control.clone();
     let (graves, to_bury) = mpsc::channel(GRAVES_MAX);
     let looks = Looks {
         me,
@@ -95,7 +95,7 @@ pub(crate) fn task(
         store: store.clone(),
         questions: questions.clone(),
     };
-    let handle = GroupsHandle { me, inbox: to_self.clone(), control: control_here, questions };
+    let handle = GroupsHandle { me, inbox: to_self.clone(), control: control.clone(), questions };
     let task = GroupsTask {
         me,
         inbox,
@@ -171,17 +171,14 @@ impl GroupsTask {
             }
             let at = TopicPartition { topic, partition };
             let load = load(self.replicas.clone(), self.store.clone(), at, leader_epoch);
-            let to_self = self.to_self.clone();
-            let load = tokio::spawn(async move {
-                let item = match load.await {
+            let load = self.spawn(async move {
+                match load.await {
                     Some(groups) => ToGroups::Loaded { partition, leader_epoch, groups: Box::new(groups) },
                     None => {
                         tokio::time::sleep(LOAD_AGAIN).await;
                         ToGroups::LoadFailed { partition, leader_epoch }
                     }
-                };
-                // The task ends only with the process.
-                let _ = to_self.send(item).await;
+                }
             });
             let load = AbortOnDropHandle::new(load);
             let loading = Coordinated::Loading { leader_epoch, waiting: vec![], _load: load };
@@ -349,8 +346,8 @@ impl GroupsTask {
     fn append(&self, partition: u32, leader_epoch: LeaderEpoch, records: &[Record], snapshot: &[Record]) {
         let (before, behind) = (batches_of(records), batches_of(snapshot));
         let at = self.topic_partition(partition);
-        let (replicas, to_self) = (self.replicas.clone(), self.to_self.clone());
-        tokio::spawn(async move {
+        let replicas = self.replicas.clone();
+        self.spawn(async move {
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
@@ -366,30 +363,25 @@ impl GroupsTask {
                 None => None,
             };
             let sure = snapshot_at.is_some();
-            let item =
-                ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: snapshot_at.flatten() };
-            // The task ends only with the process.
-            let _ = to_self.send(item).await;
+            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: snapshot_at.flatten() }
         });
     }
 
     fn look(&self, partition: u32, leader_epoch: LeaderEpoch, look: Look) {
-        let (looks, to_self) = (self.looks.clone(), self.to_self.clone());
-        tokio::spawn(async move {
+        let looks = self.looks.clone();
+        self.spawn(async move {
             let found = looks.find(&look).await;
-            // The task ends only with the process.
-            let _ = to_self.send(ToGroups::Looked { partition, leader_epoch, look, found }).await;
+            ToGroups::Looked { partition, leader_epoch, look, found }
         });
     }
 
     fn bury(&self, partition: u32, leader_epoch: LeaderEpoch, hopeless: Hopeless) {
-        let (graves, to_self) = (self.graves.clone(), self.to_self.clone());
-        tokio::spawn(async move {
+        let graves = self.graves.clone();
+        self.spawn(async move {
             let (reply, burial) = oneshot::channel();
             let sent = graves.send(Grave { hopeless: hopeless.clone(), reply }).await;
             let burial = if sent.is_ok() { burial.await.unwrap_or(Burial::Later) } else { Burial::Later };
-            // The task ends only with the process.
-            let _ = to_self.send(ToGroups::Buried { partition, leader_epoch, hopeless, burial }).await;
+            ToGroups::Buried { partition, leader_epoch, hopeless, burial }
         });
     }
 
@@ -402,16 +394,21 @@ impl GroupsTask {
 
     fn confirm(&self, partition: u32, leader_epoch: LeaderEpoch) {
         let at = self.topic_partition(partition);
-        let (replicas, to_self) = (self.replicas.clone(), self.to_self.clone());
-        tokio::spawn(async move {
+        let replicas = self.replicas.clone();
+        self.spawn(async move {
             let sure = match at {
                 Some(at) => replicas.confirm(at, leader_epoch, CONFIRM_WAIT).await,
                 None => false,
             };
-            // The task ends only with the process.
-            let _ =
-                to_self.send(ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: None }).await;
+            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: None }
         });
+    }
+
+    /// Runs `work` in the background, and puts its result into the inbox.
+    fn spawn(&self, work: impl Future<Output = ToGroups> + Send + 'static) -> JoinHandle<()> {
+        let to_self = self.to_self.clone();
+        // The task ends only with the process.
+        tokio::spawn(async move { drop(to_self.send(work.await).await) })
     }
 }
 
