@@ -2,7 +2,7 @@
 
 use crate::auth::{Principal, Via};
 use crate::net::connection::Connection;
-use crate::service::error::ServiceError;
+use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::access::quoted;
 use pubsub_core::ids::TopicId;
 use pubsub_core::wire::error::ErrorCode;
@@ -43,11 +43,18 @@ impl Context {
         self.routing != Routing::Anywhere
     }
 
-    /// Writes the audit line of a change that the caller has no grant for. Changes that are sent on write their own.
-    pub(super) fn audit_forbidden(&self, action: &str, resource: &str, error: &ServiceError) {
-        if error.code() == ErrorCode::Forbidden {
-            self.audit(action, resource, Some(error));
-        }
+    /// Runs a change, and writes its audit line if the caller has no grant for it. Changes that are sent on write their own.
+    pub(super) async fn audit_if_forbidden<T>(
+        &self,
+        action: &str,
+        resource: &str,
+        change: impl Future<Output = ServiceResult<T>>,
+    ) -> ServiceResult<T> {
+        change.await.inspect_err(|error| {
+            if error.code() == ErrorCode::Forbidden {
+                self.audit(action, resource, Some(error));
+            }
+        })
     }
 
     /// Writes the audit line of a change or login, on the broker that the client reached. It has the error's code only,

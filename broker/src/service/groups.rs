@@ -257,24 +257,22 @@ pub(crate) async fn describe(service: &Service, cx: &Context, group: GroupId) ->
 
 /// Deletes an inactive group and its committed offsets.
 pub(crate) async fn delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
-    let deleted = try_delete(service, cx, group).await;
-    deleted.inspect_err(|error| cx.audit_forbidden("group.delete", group.as_str(), error))
-}
-
-async fn try_delete(service: &Service, cx: &Context, group: &GroupId) -> ServiceResult<()> {
-    cx.may_manage_group(group.as_str())?;
-    // Deleting a group resets its offsets in every topic. One that is not found may still hold state that it does not describe.
-    match service.describe_group(group).await {
-        Ok(description) => {
-            let image = service.image().await?;
-            let read = description.committed.iter().map(|(topic, ..)| topic);
-            let topics = read.chain(description.working_on.iter().map(|working_on| &working_on.topic));
-            for entry in topics.filter_map(|topic| image.topics.get(topic)) {
-                cx.principal.may_reset(entry.name.as_str())?;
+    let deletion = async {
+        cx.may_manage_group(group.as_str())?;
+        // Deleting a group resets its offsets in every topic. One that is not found may still hold state that it does not describe.
+        match service.describe_group(group).await {
+            Ok(description) => {
+                let image = service.image().await?;
+                let read = description.committed.iter().map(|(topic, ..)| topic);
+                let topics = read.chain(description.working_on.iter().map(|working_on| &working_on.topic));
+                for entry in topics.filter_map(|topic| image.topics.get(topic)) {
+                    cx.principal.may_reset(entry.name.as_str())?;
+                }
             }
+            Err(error) if error.code() == ErrorCode::GroupNotFound => {}
+            Err(error) => return Err(error),
         }
-        Err(error) if error.code() == ErrorCode::GroupNotFound => {}
-        Err(error) => return Err(error),
-    }
-    service.change_group(cx, "group.delete", group, GroupRequest::Delete { group: group.clone() }).await
+        service.change_group(cx, "group.delete", group, GroupRequest::Delete { group: group.clone() }).await
+    };
+    cx.audit_if_forbidden("group.delete", group.as_str(), deletion).await
 }

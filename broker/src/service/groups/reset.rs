@@ -20,50 +20,43 @@ pub(crate) async fn reset(
     group: GroupId,
     request: ResetGroupRequest,
 ) -> ServiceResult<GroupReset> {
-    let reset = try_reset(service, cx, group.clone(), request).await;
-    reset.inspect_err(|error| cx.audit_forbidden("group.reset", group.as_str(), error))
-}
-
-async fn try_reset(
-    service: &Service,
-    cx: &Context,
-    group: GroupId,
-    request: ResetGroupRequest,
-) -> ServiceResult<GroupReset> {
-    cx.may_manage_group(group.as_str())?;
-    let start = start_of(&request.to)?;
-    if let Some(topic) = &request.topic {
-        cx.principal.may_reset(topic)?;
-    }
-    let description = service.describe_group(&group).await?;
-    let places = places(service, &request, &description, cx).await?;
-    places.iter().try_for_each(|(topic, _)| cx.principal.may_reset(topic.name.as_str()))?;
-    let placed = join_all(places.iter().map(async |(topic, tp)| {
-        let next = next_offset(service, (topic, *tp), start).await?;
-        Ok(ResetPartition {
-            topic: topic.name.to_string(),
-            partition: tp.partition,
-            before: committed(&description, *tp),
-            committed: last_finished(next),
-            next_offset: next,
-        })
-    }));
-    let partitions = placed.await.into_iter().collect::<ServiceResult<Vec<ResetPartition>>>()?;
-    if request.dry_run {
-        let is_read = |(topic, _): &(Topic, TopicPartition)| {
-            description.members.iter().any(|member| member.assigned.iter().any(|(read, _)| *read == topic.id))
-        };
-        if places.iter().any(is_read) {
-            return Err(group_error(&GroupError::NotEmpty));
+    let reset = async {
+        cx.may_manage_group(group.as_str())?;
+        let start = start_of(&request.to)?;
+        if let Some(topic) = &request.topic {
+            cx.principal.may_reset(topic)?;
         }
-    } else {
-        let positions = places.iter().zip(&partitions);
-        let positions = positions.map(|((_, tp), at)| (tp.topic, tp.partition, at.committed)).collect();
-        service
-            .change_group(cx, "group.reset", &group, GroupRequest::Reset { group: group.clone(), positions })
-            .await?;
-    }
-    Ok(GroupReset { group_id: group.into(), dry_run: request.dry_run, partitions })
+        let description = service.describe_group(&group).await?;
+        let places = places(service, &request, &description, cx).await?;
+        places.iter().try_for_each(|(topic, _)| cx.principal.may_reset(topic.name.as_str()))?;
+        let placed = join_all(places.iter().map(async |(topic, tp)| {
+            let next = next_offset(service, (topic, *tp), start).await?;
+            Ok(ResetPartition {
+                topic: topic.name.to_string(),
+                partition: tp.partition,
+                before: committed(&description, *tp),
+                committed: last_finished(next),
+                next_offset: next,
+            })
+        }));
+        let partitions = placed.await.into_iter().collect::<ServiceResult<Vec<ResetPartition>>>()?;
+        if request.dry_run {
+            let is_read = |(topic, _): &(Topic, TopicPartition)| {
+                let mut assigned = description.members.iter().flat_map(|member| &member.assigned);
+                assigned.any(|(read, _)| *read == topic.id)
+            };
+            if places.iter().any(is_read) {
+                return Err(group_error(&GroupError::NotEmpty));
+            }
+        } else {
+            let positions = places.iter().zip(&partitions);
+            let positions = positions.map(|((_, tp), at)| (tp.topic, tp.partition, at.committed)).collect();
+            let change = GroupRequest::Reset { group: group.clone(), positions };
+            service.change_group(cx, "group.reset", &group, change).await?;
+        }
+        Ok(GroupReset { group_id: group.to_string(), dry_run: request.dry_run, partitions })
+    };
+    cx.audit_if_forbidden("group.reset", group.as_str(), reset).await
 }
 
 fn start_of(to: &ResetTo) -> ServiceResult<Start> {

@@ -25,53 +25,46 @@ pub(crate) async fn configure(
     group: GroupId,
     request: WorkSettings,
 ) -> ServiceResult<WorkStatus> {
-    let configured = try_configure(service, cx, group.clone(), request).await;
-    configured.inspect_err(|error| cx.audit_forbidden("group.configure", group.as_str(), error))
-}
-
-async fn try_configure(
-    service: &Service,
-    cx: &Context,
-    group: GroupId,
-    request: WorkSettings,
-) -> ServiceResult<WorkStatus> {
-    cx.may_manage_group(group.as_str())?;
-    cx.may_describe_topic(&request.topic)?;
-    let mut change = change(&request)?;
-    if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
-        // Naming the default, as a restore does, needs no grant, and gains nothing without one.
-        let is_default = name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
-        match may_redirect(cx, &request.topic, &group, name.as_str()) {
-            Ok(()) => change.dead_letter_principal = cx.principal.subject().cloned(),
-            Err(_) if is_default => {}
-            Err(denied) => return Err(denied),
+    let configuration = async {
+        cx.may_manage_group(group.as_str())?;
+        cx.may_describe_topic(&request.topic)?;
+        let mut change = change(&request)?;
+        if let Some(DeadLetters::Named(name)) = &change.dead_letter_topic {
+            // Naming the default, as a restore does, needs no grant, and gains nothing without one.
+            let is_default = name.as_str().strip_suffix(DEAD_LETTERS) == Some(request.topic.as_str());
+            match may_redirect(cx, &request.topic, &group, name.as_str()) {
+                Ok(()) => change.dead_letter_principal = cx.principal.subject().cloned(),
+                Err(_) if is_default => {}
+                Err(denied) => return Err(denied),
+            }
         }
-    }
-    let topic = service.user_topic(cx, &request.topic).await?;
-    service.allow_queues().await?;
-    if request.dead_letters.is_some_and(|mode| !mode.is_own())
-        && !service.await_level(ALL_DEAD_LETTERS_LEVEL, patience()).await
-    {
-        let detail = "this cluster does not support the setting dead_letters=all yet: upgrade all brokers, \
+        let topic = service.user_topic(cx, &request.topic).await?;
+        service.allow_queues().await?;
+        if request.dead_letters.is_some_and(|mode| !mode.is_own())
+            && !service.await_level(ALL_DEAD_LETTERS_LEVEL, patience()).await
+        {
+            let detail = "this cluster does not support the setting dead_letters=all yet: upgrade all brokers, \
             then wait ten minutes";
-        return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-    }
-    change.begin = match request.from {
-        None => None,
-        Some(BeginAt::Earliest) => Some(Begin::Earliest),
-        Some(BeginAt::Latest) => {
-            let ends = (0..topic.partitions())
-                .map(|partition| service.find_offset(&topic, partition, Start::Latest));
-            Some(Begin::Ends(try_join_all(ends).await?))
+            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
         }
+        change.begin = match request.from {
+            None => None,
+            Some(BeginAt::Earliest) => Some(Begin::Earliest),
+            Some(BeginAt::Latest) => {
+                let ends = (0..topic.partitions())
+                    .map(|partition| service.find_offset(&topic, partition, Start::Latest));
+                Some(Begin::Ends(try_join_all(ends).await?))
+            }
+        };
+        let configure = GroupRequest::Configure { group: group.clone(), topic: topic.id, change };
+        service.change_group(cx, "group.configure", &group, configure).await?;
+        let (description, image) = (service.describe_group(&group).await?, service.image().await?);
+        let working_on = description.working_on.iter().find(|working_on| working_on.topic == topic.id);
+        working_on
+            .and_then(|working_on| work_status(service, &image, &group, working_on))
+            .ok_or_else(unexpected_reply)
     };
-    let configure = GroupRequest::Configure { group: group.clone(), topic: topic.id, change };
-    service.change_group(cx, "group.configure", &group, configure).await?;
-    let (description, image) = (service.describe_group(&group).await?, service.image().await?);
-    let working_on = description.working_on.iter().find(|working_on| working_on.topic == topic.id);
-    working_on
-        .and_then(|working_on| work_status(service, &image, &group, working_on))
-        .ok_or_else(unexpected_reply)
+    cx.audit_if_forbidden("group.configure", group.as_str(), configuration).await
 }
 
 fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
