@@ -15,7 +15,7 @@ use pubsub_core::control::{CatchUp, Hard, Input, Status};
 use pubsub_core::group::work::OpenRecords;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
-use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, StoredReplica};
+use pubsub_core::partition::{Acks, AppendError, Appended, ReplicaView, Role, StoredReplica};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::link::{AppendRequest, Kind};
 use std::collections::BTreeMap;
@@ -238,6 +238,11 @@ impl Broker {
     /// Returns a watch on one replica held here; `None` if there is none.
     pub fn view(&self, partition: TopicPartition) -> Option<watch::Receiver<ReplicaView>> {
         self.inner.replicas.view(partition)
+    }
+
+    /// Returns the current state of a replica held here; `None` if there is none, or it is offline.
+    pub(crate) fn online_view(&self, partition: TopicPartition) -> Option<ReplicaView> {
+        Some(self.view(partition)?.borrow().clone()).filter(|view| view.role != Role::Offline)
     }
 
     /// Returns whether the cluster has reached a feature level; if not, has the controller raise it once all brokers can follow.

@@ -12,7 +12,7 @@ use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::{BACKUP_LEVEL, ImportError};
 use pubsub_core::ids::{BrokerId, TopicId, TopicName, TopicPartition};
-use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::partition::ReplicaView;
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -95,14 +95,9 @@ fn retriable(error: ServiceError) -> ServiceError {
 
 /// Returns the state of this broker's replica.
 fn local_view(service: &Service, partition: TopicPartition) -> ServiceResult<ReplicaView> {
-    let view = service.broker.view(partition).map(|view| view.borrow().clone());
-    let view = view.filter(|view| view.role != Role::Offline);
-    view.ok_or_else(|| {
-        unavailable(
-            "this broker's replica of the partition is not ready for a backup or \
-        restore; try again",
-        )
-        .partition(partition.partition)
+    service.broker.online_view(partition).ok_or_else(|| {
+        unavailable("this broker's replica of the partition is not ready for a backup or restore; try again")
+            .partition(partition.partition)
     })
 }
 

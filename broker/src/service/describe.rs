@@ -5,7 +5,7 @@ use crate::service::context::Context;
 use crate::service::error::{ServiceResult, topic_not_found};
 use crate::service::topics::Topic;
 use pubsub_core::access::Grants;
-use pubsub_core::control::image::{BrokerEntry, BrokerState, Image, PartitionEntry, TopicEntry};
+use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::wire::admin::{
@@ -64,11 +64,6 @@ impl Service {
     }
 }
 
-/// Returns brokers that are alive and up to date.
-fn alive_brokers(image: &Image) -> Vec<BrokerId> {
-    image.brokers.keys().copied().filter(|id| image.is_alive(*id)).collect()
-}
-
 pub(crate) fn followers(entry: &PartitionEntry) -> Vec<BrokerId> {
     entry.replicas.iter().copied().filter(|id| Some(*id) != entry.leader).collect()
 }
@@ -91,7 +86,7 @@ pub(crate) fn describe(
         replicas: first.map(|first| first.replicas.clone()).unwrap_or_default(),
         isr: first.map(|first| first.isr.clone()).unwrap_or_default(),
         replica_count: first.map_or(0, |first| first.replicas.len()),
-        alive_brokers: alive_brokers(image),
+        alive_brokers: image.brokers.keys().copied().filter(|id| image.is_alive(*id)).collect(),
         partition_count: entry.partitions.len(),
         replication_factor: entry.config.replication_factor,
         config: entry.config.clone(),
@@ -112,13 +107,8 @@ pub(crate) fn describe_partitions(
         .collect()
 }
 
-pub(crate) fn describe_partition(
-    service: &Service,
-    tp: TopicPartition,
-    entry: &PartitionEntry,
-) -> PartitionDescription {
-    let view =
-        service.broker.view(tp).map(|view| view.borrow().clone()).filter(|view| view.role != Role::Offline);
+fn describe_partition(service: &Service, tp: TopicPartition, entry: &PartitionEntry) -> PartitionDescription {
+    let view = service.broker.online_view(tp);
     let lag = view.iter().filter(|view| view.role == Role::Leader).flat_map(|view| {
         let end = view.log_end;
         view.followers.iter().map(move |(id, matched)| (*id, end.saturating_sub(matched.unwrap_or(0))))
@@ -169,46 +159,32 @@ pub(crate) fn describe_brokers(image: &Image, controller: Option<BrokerId>) -> V
             *holds.entry(*replica).or_default() += 1;
         }
     }
-    let count = |of: &BTreeMap<BrokerId, usize>, id| of.get(id).copied().unwrap_or_default();
-    let brokers = image.brokers.iter().map(|(id, entry)| {
-        described(image, controller, (*id, entry), (count(&leads, id), count(&holds, id)))
+    let count = |of: &BTreeMap<BrokerId, usize>, id| of.get(&id).copied().unwrap_or_default();
+    let brokers = image.brokers.iter().map(|(&id, entry)| {
+        let (leads, holds) = (count(&leads, id), count(&holds, id));
+        let state = match entry.state {
+            _ if entry.draining && holds == 0 => BrokerStanding::Drained,
+            BrokerState::Active => BrokerStanding::Active,
+            BrokerState::Fenced => BrokerStanding::Fenced,
+            BrokerState::Draining => BrokerStanding::Draining,
+        };
+        BrokerDescription {
+            broker_id: id,
+            api_base: entry.api_base.clone(),
+            state,
+            draining: entry.draining,
+            voter: image.is_voter(id, entry.storage_id),
+            controller: controller == Some(id),
+            zone: entry.zone.clone(),
+            sealed: entry.sealed,
+            leads,
+            holds,
+        }
     });
     brokers.collect()
 }
 
 /// Describes one broker; `None` if it is not registered.
 pub(crate) fn describe_broker(service: &Service, image: &Image, id: BrokerId) -> Option<BrokerDescription> {
-    let entry = image.brokers.get(&id)?;
-    let count = |of: fn(&PartitionEntry, BrokerId) -> bool| {
-        image.partitions().filter(|(_, _, partition)| of(partition, id)).count()
-    };
-    let leads = count(|partition, id| partition.leader == Some(id));
-    let holds = count(|partition, id| partition.replicas.contains(&id));
-    Some(described(image, service.broker.status().controller, (id, entry), (leads, holds)))
-}
-
-fn described(
-    image: &Image,
-    controller: Option<BrokerId>,
-    (id, entry): (BrokerId, &BrokerEntry),
-    (leads, holds): (usize, usize),
-) -> BrokerDescription {
-    let state = match entry.state {
-        _ if entry.draining && holds == 0 => BrokerStanding::Drained,
-        BrokerState::Active => BrokerStanding::Active,
-        BrokerState::Fenced => BrokerStanding::Fenced,
-        BrokerState::Draining => BrokerStanding::Draining,
-    };
-    BrokerDescription {
-        broker_id: id,
-        api_base: entry.api_base.clone(),
-        state,
-        draining: entry.draining,
-        voter: image.is_voter(id, entry.storage_id),
-        controller: controller == Some(id),
-        zone: entry.zone.clone(),
-        sealed: entry.sealed,
-        leads,
-        holds,
-    }
+    describe_brokers(image, service.controller()).into_iter().find(|broker| broker.broker_id == id)
 }

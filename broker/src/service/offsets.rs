@@ -7,7 +7,7 @@ use crate::service::error::{ServiceResult, topic_not_found, unreadable};
 use crate::service::fetch::{Cursor, PATIENCE, Reading, candidates, nobody};
 use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::partition::{Epochs, Role};
+use pubsub_core::partition::{Epochs, ReplicaView};
 use pubsub_core::peer::{Request, Start};
 use pubsub_core::wire::internal::PartitionEnds;
 use pubsub_core::wire::moment::{Unit, time_meant};
@@ -58,14 +58,8 @@ impl Service {
     /// # Errors
     /// 503 if it has none that serves, 500 if it can't be read.
     pub(crate) async fn offset_here(&self, tp: TopicPartition, start: Start) -> ServiceResult<Offset> {
-        let Some(view) = self.broker.view(tp) else { return Err(nobody(tp.partition)) };
-        let (log_start, high_watermark) = {
-            let seen = view.borrow();
-            if seen.role == Role::Offline {
-                return Err(nobody(tp.partition));
-            }
-            (seen.log_start, seen.high_watermark)
-        };
+        let ReplicaView { log_start, high_watermark, .. } =
+            self.broker.online_view(tp).ok_or_else(|| nobody(tp.partition))?;
         match start {
             Start::Offset(offset) => Ok(offset),
             Start::Earliest => Ok(log_start),
@@ -130,9 +124,7 @@ impl Service {
             self.image_where(now + RETRY_PAUSE, |found| found.at > image.at).await;
         }
     }
-}
 
-impl Service {
     /// Returns the leader's log end; if the leader does not respond, the high watermark of an in-sync replica.
     ///
     /// # Errors
@@ -144,9 +136,7 @@ impl Service {
         let page = reading.page(cursor, Instant::now()).await?;
         Ok(if Some(page.replica) == leader { page.log_end } else { page.high_watermark })
     }
-}
 
-impl Service {
     /// Returns a partition's watermarks as its leader has them, and the first committed record that is not older than `since_ms`.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use pubsub_core::compaction::{Compaction, Fate, Newest};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::COMPACTION_KEYS_MAX;
-use pubsub_core::partition::{ReplicaView, Role};
+use pubsub_core::partition::ReplicaView;
 use pubsub_core::record::{Batch, BatchError, COMPACTION_LEVEL};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -41,14 +41,13 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
                 continue;
             }
             for partition in logs {
-                let Some(view) = broker.view(partition).map(|view| view.borrow().clone()) else { continue };
+                let Some(view) = broker.online_view(partition) else { continue };
                 let now = Now {
                     ms: crate::clock::deletion_ms(),
                     is_in_sync: broker.image().is_some_and(|image| is_in_sync(&image, partition)),
                 };
                 let known = due.get(&partition).copied().unwrap_or(Due { end: 0, settled_ms: i64::MAX });
-                if view.role == Role::Offline || !known.is_now(&view, now) || paused.contains_key(&partition)
-                {
+                if !known.is_now(&view, now) || paused.contains_key(&partition) {
                     continue;
                 }
                 let began = Instant::now();
@@ -252,6 +251,7 @@ mod tests {
     use super::*;
     use crate::store::{Opened, StoreConfig, open};
     use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId};
+    use pubsub_core::partition::Role;
     use pubsub_core::partition::{ReplicaWrite, WriteId};
     use pubsub_core::record::{BatchBuilder, Producer, ValueKind};
     use std::path::Path;

@@ -3,7 +3,7 @@
 use crate::cluster::delayed::{Led, later_topic};
 use crate::peer::link::LinkError;
 use crate::service::Service;
-use crate::service::describe::describe_partition;
+use crate::service::describe::describe_partitions;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavailable};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -29,9 +29,8 @@ pub(super) async fn empty(
     let (id, entry) = image.topic_by_name(name).ok_or_else(|| topic_not_found(name.as_str()))?;
     // First the delayed records: one that becomes due meanwhile is in its partition before it stops counting there.
     require_no_delayed(service, image, id, entry).await?;
-    let leaders: BTreeMap<_, _> =
-        entry.partitions.iter().filter_map(|partition| Some((partition.leader?, ()))).collect();
-    let asked = leaders.into_keys().map(async |leader| (leader, said(service, leader, id, entry).await));
+    let leaders: BTreeSet<_> = entry.partitions.iter().filter_map(|partition| partition.leader).collect();
+    let asked = leaders.into_iter().map(async |leader| (leader, said(service, leader, id, entry).await));
     let said: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
     let whole = (0..).zip(&entry.partitions).map(|(index, partition)| {
         let silent = || {
@@ -116,10 +115,7 @@ async fn said(
     entry: &TopicEntry,
 ) -> Vec<PartitionDescription> {
     if broker == service.id {
-        let partitions = (0..).zip(&entry.partitions);
-        return partitions
-            .map(|(partition, entry)| describe_partition(service, TopicPartition { topic, partition }, entry))
-            .collect();
+        return describe_partitions(service, topic, entry);
     }
     let request = Request::Describe(entry.name.clone());
     let described = service.query_peer::<TopicDescription>(broker, &request, LOOK_WAIT).await.ok();
