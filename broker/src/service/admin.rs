@@ -27,6 +27,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a broker that was taken for the controller waits to become it.
 const FORWARDED_WAIT: Duration = Duration::from_millis(1_000);
 
+/// How long a broker waits for the image with a change that was committed.
+const COMMITTED_WAIT: Duration = Duration::from_secs(5);
+
 /// The result of each change, in order.
 type Results = Vec<ServiceResult<Applied>>;
 
@@ -226,7 +229,8 @@ impl Service {
     pub(super) async fn known_here(&self, at: At) -> ServiceResult<Arc<Image>> {
         let detail = "your change was saved, but this broker has not received the updated cluster metadata \
             yet";
-        self.caught_up(at).await.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
+        let image = self.image_where(Instant::now() + COMMITTED_WAIT, |image| image.at >= at).await;
+        image.ok_or_else(|| ServiceError::new(ErrorCode::OutcomeUnknown, detail))
     }
 }
 

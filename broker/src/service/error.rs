@@ -5,7 +5,7 @@ use crate::peer::link::LinkError;
 use crate::store::StoreError;
 use pubsub_core::control::Refusal;
 use pubsub_core::group::GroupError;
-use pubsub_core::ids::{BrokerId, InvalidName};
+use pubsub_core::ids::{BrokerId, InvalidName, Offset};
 use pubsub_core::partition::AppendError;
 use pubsub_core::wire::error::{Detail, ErrorCode, FieldError, Problem};
 
@@ -114,6 +114,13 @@ pub(crate) fn partition_not_found(topic: &str, partition: u32, partitions: usize
             partitions.saturating_sub(1)
         ),
     )
+}
+
+/// An offset is past the end of its partition.
+pub(crate) fn past_the_end(detail: String, partition: u32, log_end: Offset) -> ServiceError {
+    let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(partition);
+    error.0.log_end = Some(log_end);
+    error
 }
 
 /// A group without a consumer.

@@ -5,7 +5,7 @@ pub(crate) mod rotation;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::error::{ServiceError, ServiceResult, past_the_end, unavailable};
 use crate::service::page::Page;
 use crate::service::topics::Topic;
 use bytes::Bytes;
@@ -15,7 +15,6 @@ use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, Topic
 use pubsub_core::peer::{Fetch, FetchedPartition, PageHead, Request};
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::partition_of_key;
-use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::moment::time_meant;
 use std::time::Duration;
 
@@ -207,25 +206,17 @@ pub(crate) fn candidates(
     prefer: Option<BrokerId>,
     sticky: u32,
 ) -> Vec<BrokerId> {
-    let mut chosen = Vec::with_capacity(entry.replicas.len());
-    chosen.extend(prefer.filter(|id| entry.replicas.contains(id) && (*id == me || image.is_alive(*id))));
+    let preferred = prefer.filter(|id| entry.replicas.contains(id) && (*id == me || image.is_alive(*id)));
     // A replica that is still catching up would make its readers wait for records that others have.
-    chosen.extend(entry.isr.contains(&me).then_some(me));
+    let here = entry.isr.contains(&me).then_some(me);
     let mut others: Vec<BrokerId> =
         entry.isr.iter().copied().filter(|id| *id != me && image.is_alive(*id)).collect();
     if !others.is_empty() {
         let turns = usize::try_from(sticky).unwrap_or_default() % others.len();
         others.rotate_left(turns);
     }
-    chosen.extend(others);
-    let mut seen = Vec::with_capacity(chosen.len());
-    chosen.retain(|id| {
-        !seen.contains(id) && {
-            seen.push(*id);
-            true
-        }
-    });
-    chosen
+    let rest = here.into_iter().chain(others).filter(|id| Some(*id) != preferred);
+    preferred.into_iter().chain(rest).collect()
 }
 
 /// Splits batches that stand one behind the other; `None` if they are damaged.
@@ -253,9 +244,7 @@ pub(crate) fn beyond(topic: &TopicName, partition: u32, offset: Offset, log_end:
          {log_end}{}",
         meant.as_deref().unwrap_or_default()
     );
-    let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(partition);
-    error.0.log_end = Some(log_end);
-    error
+    past_the_end(detail, partition, log_end)
 }
 
 /// Returns an error for a page that nobody serves.

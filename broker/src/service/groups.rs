@@ -6,7 +6,7 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::{instance, patience, reader, unexpected_reply};
 use crate::service::dead_letters::work_status;
-use crate::service::error::{ServiceError, ServiceResult, group as group_error};
+use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::topics::Topic;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
 use pubsub_core::ids::{GroupId, Offset, TopicPartition};
@@ -184,9 +184,7 @@ async fn check_end(
         tp.partition,
         i128::from(end) - 1
     );
-    let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(tp.partition);
-    error.0.log_end = Some(end);
-    Err(error)
+    Err(past_the_end(detail, tp.partition, end))
 }
 
 /// Parses the name of a group that must exist.

@@ -107,19 +107,17 @@ impl Service {
         }
     }
 
-    /// Waits until this broker acts on the image at `at`, so that its next answers know of the change; a moment at most.
-    pub(super) async fn caught_up(&self, at: At) -> Option<Arc<Image>> {
-        self.image_where(Instant::now() + 5 * IMAGE_WAIT, |image| image.at >= at).await
-    }
-
     /// Returns a topic by name. A name that this broker does not know is looked for at the controller before a 404.
     ///
     /// # Errors
     /// 404 if there is none; 503 if that can't be confirmed now.
     pub(crate) async fn topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         if let Routing::Forwarded(Some(id)) = cx.routing {
+            let knows = |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
+            let known = Box::pin(self.image_where(Instant::now() + IMAGE_WAIT, knows)).await;
             // Grants were checked for the name, and any client can claim to forward.
-            let topic = Box::pin(self.topic_by_id(id)).await.ok().filter(|topic| topic.name.as_str() == name);
+            let topic =
+                known.and_then(|image| Topic::of(&image, id)).filter(|topic| topic.name.as_str() == name);
             return topic.ok_or_else(|| {
                 unavailable(format!(
                     "topic {name} was deleted or recreated, and the change has not reached every broker yet; \
@@ -135,21 +133,6 @@ impl Service {
         }
     }
 
-    /// Returns the topic that another broker means, waiting a moment for an image that has it.
-    ///
-    /// # Errors
-    /// 503 while the images of the two brokers differ.
-    pub(super) async fn topic_by_id(&self, id: TopicId) -> ServiceResult<Topic> {
-        let told = |image: &Image| image.topics.contains_key(&id) || image.tombstones.contains_key(&id);
-        let known = self.image_where(Instant::now() + IMAGE_WAIT, told).await;
-        known.and_then(|image| Topic::of(&image, id)).ok_or_else(|| {
-            unavailable(
-                "the topic was deleted or recreated, and the change has not reached every broker \
-                yet; try again",
-            )
-        })
-    }
-
     /// Returns a topic that clients may write to or use as a queue.
     ///
     /// # Errors
@@ -157,13 +140,9 @@ impl Service {
     pub(crate) async fn user_topic(&self, cx: &Context, name: &str) -> ServiceResult<Topic> {
         let topic = self.topic(cx, name).await?;
         if topic.name.is_internal() {
-            return Err(ServiceError::new(
-                ErrorCode::Unsupported,
-                format!(
-                    "topic {name} is internal, and this \
-                request is not supported for internal topics"
-                ),
-            ));
+            let detail =
+                format!("topic {name} is internal, and this request is not supported for internal topics");
+            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
         }
         Ok(topic)
     }

@@ -3,7 +3,7 @@
 use super::behind;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, group as group_error};
+use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::offsets::parse_start;
 use crate::service::topics::Topic;
 use futures::future::join_all;
@@ -11,7 +11,6 @@ use pubsub_core::group::{GroupDescription, GroupError, GroupRequest};
 use pubsub_core::ids::{GroupId, Offset, TopicId, TopicPartition};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::admin::{GroupReset, ResetGroupRequest, ResetPartition, ResetTo};
-use pubsub_core::wire::error::ErrorCode;
 
 /// Resets an inactive group's offsets.
 pub(crate) async fn reset(
@@ -105,10 +104,8 @@ async fn places(
     all.sort_unstable();
     all.dedup();
     // Positions of a topic that is being deleted are of no use any more.
-    let known = all.into_iter().filter_map(|(id, partition)| {
-        let entry = image.topics.get(&id)?;
-        let topic = Topic { name: entry.name.clone(), id, entry: entry.clone() };
-        Some((topic, TopicPartition { topic: id, partition }))
+    let known = all.into_iter().filter_map(|(topic, partition)| {
+        Some((Topic::of(&image, topic)?, TopicPartition { topic, partition }))
     });
     Ok(known.collect())
 }
@@ -139,9 +136,7 @@ async fn next_offset(
                  {end}; nothing was changed",
                 tp.partition
             );
-            let mut error = ServiceError::new(ErrorCode::OffsetOutOfRange, detail).partition(tp.partition);
-            error.0.log_end = Some(end);
-            return Err(error);
+            return Err(past_the_end(detail, tp.partition, end));
         }
     }
     Ok(next)
