@@ -112,50 +112,39 @@ fn unsure(error: ServiceError) -> ServiceError {
 }
 
 fn within(name: &str, number: Option<u64>, (least, most): (u64, u64)) -> ServiceResult<Option<u64>> {
-    match number {
-        Some(number) if !(least..=most).contains(&number) => Err(ServiceError::field(
-            "value_error",
-            &["body", name],
-            format!(
-                "use a number from {least} to \
-                {most}"
-            ),
-        )),
-        number => Ok(number),
+    if number.is_some_and(|number| !(least..=most).contains(&number)) {
+        let msg = format!("use a number from {least} to {most}");
+        return Err(ServiceError::field("value_error", &["body", name], msg));
     }
+    Ok(number)
 }
 
 /// Reads receipts of `done`, `retry`, `dead`, `renew` and `back`, with what belongs to them.
 fn verdicts(all: [Vec<String>; 5], reason: Option<String>, delay_ms: Option<u64>) -> ServiceResult<Verdicts> {
-    let names = ["done", "retry", "dead", "renew", "back"];
-    let mut read = Vec::with_capacity(all.len());
-    for (name, texts) in names.into_iter().zip(&all) {
-        if texts.len() > WORK_OPEN_MAX {
-            let msg = format!("at most {WORK_OPEN_MAX} receipts are allowed per request");
-            return Err(ServiceError::field("too_long", &["body", name], msg));
-        }
-        let receipts = texts.iter().enumerate().map(|(index, text)| {
-            let fault = |error: pubsub_core::group::work::NoReceipt| {
-                ServiceError::field("value_error", &["body", name, &index.to_string()], error.to_string())
-            };
-            text.parse::<Receipt>().map_err(fault)
-        });
-        read.push(receipts.collect::<ServiceResult<Vec<_>>>()?);
-    }
-    let delay_ms = within("delay_ms", delay_ms, (0, WORK_DELAY_MS_MAX))?;
-    let reason = reason.map(|text| text[..text.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned());
-    let mut read = read.into_iter();
-    let mut next = || read.next().unwrap_or_default();
+    let [done, retry, dead, renew, back] = all;
     Ok(Verdicts {
-        done: next(),
-        retry: next(),
-        dead: next(),
-        renew: next(),
-        back: next(),
+        done: receipts("done", &done)?,
+        retry: receipts("retry", &retry)?,
+        dead: receipts("dead", &dead)?,
+        renew: receipts("renew", &renew)?,
+        back: receipts("back", &back)?,
         gone: vec![],
-        reason,
-        delay_ms,
+        reason: reason.map(|text| text[..text.floor_char_boundary(WORK_REASON_BYTES_MAX)].to_owned()),
+        delay_ms: within("delay_ms", delay_ms, (0, WORK_DELAY_MS_MAX))?,
     })
+}
+
+fn receipts(field: &str, texts: &[String]) -> ServiceResult<Vec<Receipt>> {
+    if texts.len() > WORK_OPEN_MAX {
+        let msg = format!("at most {WORK_OPEN_MAX} receipts are allowed per request");
+        return Err(ServiceError::field("too_long", &["body", field], msg));
+    }
+    let parsed = texts.iter().enumerate().map(|(index, text)| {
+        text.parse::<Receipt>().map_err(|error| {
+            ServiceError::field("value_error", &["body", field, &index.to_string()], error.to_string())
+        })
+    });
+    parsed.collect()
 }
 
 impl Service {
@@ -205,9 +194,7 @@ impl Taking {
         let receipts = worked.taken.iter().map(|(receipt, _)| *receipt).collect::<Vec<_>>();
         let consumer = self.consumer.as_ref().map(ConsumerId::as_str);
         tracing::debug!(group = %self.group, topic = %self.topic.name, consumer, ?receipts, "records were taken");
-        if answer.send(Ok(Delivery { topic: self.topic.name.clone(), jobs: given, worked, lease })).is_err()
-            && !receipts.is_empty()
-        {
+        if answer.send(Ok(Delivery { topic: self.topic.name.clone(), jobs: given, worked, lease })).is_err() {
             self.say(Verdicts { back: receipts, ..Verdicts::default() }).await;
         }
     }
@@ -230,16 +217,12 @@ impl Taking {
             refused.append(&mut worked.refused);
             let (given, others, lease) = jobs::read(self, &worked.taken).await;
             if let Err(revoked) = self.cx.may_consume(self.topic.name.as_str(), Some(&self.group)) {
-                let back: Vec<_> = worked.taken.iter().map(|(receipt, _)| *receipt).collect();
-                if !back.is_empty() {
-                    self.say(Verdicts { back, ..Verdicts::default() }).await;
-                }
+                let back = worked.taken.iter().map(|(receipt, _)| *receipt).collect();
+                self.say(Verdicts { back, ..Verdicts::default() }).await;
                 return Err(revoked);
             }
             let unread = !others.back.is_empty();
-            if others.count() > 0 {
-                self.say(others).await;
-            }
+            self.say(others).await;
             if !given.is_empty() {
                 return Ok((Worked { refused, ..worked }, given, lease));
             }
@@ -255,7 +238,9 @@ impl Taking {
 
     /// Tells the coordinator what happened to records on their way. If that fails, they come again when their time is up.
     async fn say(&self, verdicts: Verdicts) {
-        if let Err(error) = self.service.work(&self.topic, &self.group, verdicts, None).await {
+        if verdicts.count() > 0
+            && let Err(error) = self.service.work(&self.topic, &self.group, verdicts, None).await
+        {
             tracing::debug!(group = %self.group, topic = %self.topic.name, %error, "records could not be \
                 returned to the queue; they will be redelivered after their timeout");
         }

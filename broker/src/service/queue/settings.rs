@@ -1,5 +1,6 @@
 //! The settings of a group's queue on a topic.
 
+use super::within;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::{patience, unexpected_reply};
@@ -69,13 +70,8 @@ pub(crate) async fn configure(
 
 fn change(request: &WorkSettings) -> ServiceResult<SettingsChange> {
     let fault = |name: &str, msg: String| Err(ServiceError::field("value_error", &["body", name], msg));
-    if request.max_attempts.is_some_and(|most| !(1..=WORK_ATTEMPTS_MAX).contains(&most)) {
-        return fault("max_attempts", format!("use a number from 1 to {WORK_ATTEMPTS_MAX}"));
-    }
-    let (least, most) = WORK_ACK_WAIT_MS;
-    if request.ack_wait_ms.is_some_and(|wait| !(least..=most).contains(&wait)) {
-        return fault("ack_wait_ms", format!("use a number from {least} to {most}"));
-    }
+    within("max_attempts", request.max_attempts.map(u64::from), (1, WORK_ATTEMPTS_MAX.into()))?;
+    within("ack_wait_ms", request.ack_wait_ms, WORK_ACK_WAIT_MS)?;
     if request.dead_letter_topic.as_ref() == Some(&request.topic) {
         return fault(
             "dead_letter_topic",
