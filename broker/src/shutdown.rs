@@ -11,7 +11,6 @@ use crate::store::Store;
 use anyhow::Context;
 use axum::Router;
 use futures::FutureExt;
-use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -124,8 +123,7 @@ impl Tasks {
             let ended = runtime.block_on(caught(async {
                 let listener = TcpListener::from_std(listener).context("move the peer listener")?;
                 let served = tokio::spawn(serve(listener, router, encryption, cancel.clone()));
-                let ended = control.run(cancel.clone()).await;
-                ended?;
+                control.run(cancel.clone()).await?;
                 served.await.context("the peer listener panicked")?
             }));
             if let Err(error) = ended {
@@ -189,11 +187,9 @@ impl Tasks {
 
 /// Makes a panic an error: a task that is gone while others answer for it would leave its partitions without a leader.
 async fn caught(task: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
-    match AssertUnwindSafe(task).catch_unwind().await {
-        Ok(ended) => ended,
-        // The panic hook has told where and why.
-        Err(_) => Err(anyhow::anyhow!("it panicked; the process must exit")),
-    }
+    // The panic hook has told where and why.
+    let panicked = |_| Err(anyhow::anyhow!("it panicked; the process must exit"));
+    AssertUnwindSafe(task).catch_unwind().await.unwrap_or_else(panicked)
 }
 
 /// Has the process end even if it hangs on the way. Whoever stops it may have allowed for a long wait before the signal, and

@@ -1,12 +1,11 @@
 //! Addresses behind the names of peers, remembered: when a release is uninstalled, the Service that gives brokers their names
 //! goes first, and they still have to hear of each other.
 
+use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
 use std::collections::HashMap;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
@@ -48,7 +47,7 @@ impl Names {
 impl tower::Service<Name> for Resolver {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))

@@ -112,10 +112,7 @@ impl PeerClient {
             let body = body.map_err(|_| PeerError::Broken)?.to_bytes();
             Ok(PeerAnswer { status, body })
         };
-        match tokio::time::timeout(timeout, exchange).await {
-            Ok(answer) => answer,
-            Err(_) => Err(PeerError::TimedOut),
-        }
+        tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(PeerError::TimedOut))
     }
 
     /// Asks for a connection to `base` that goes on in another protocol.
@@ -183,14 +180,7 @@ fn failure(error: &hyper_util::client::legacy::Error) -> PeerError {
 }
 
 fn is_refused(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if let Some(io) = error.downcast_ref::<std::io::Error>()
-            && io.kind() == std::io::ErrorKind::ConnectionRefused
-        {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    std::iter::successors(Some(error), |error| error.source())
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|cause| cause.kind() == std::io::ErrorKind::ConnectionRefused)
 }

@@ -37,12 +37,9 @@ pub(crate) fn describe(cx: &Context, topic: Option<String>, permission: &str) ->
     };
     let (subject, rights) = rights.map_err(ServiceError::from)?;
     let granted = topic.as_deref().map(|topic| rights.allow(action, What::Topic(topic)).map(str::to_owned));
-    let because = granted.as_ref().map(|granted| match (granted, &topic) {
-        (Some(grant), _) => format!("grant {grant}"),
-        (None, topic) => {
-            let what = What::Topic(topic.as_deref().unwrap_or_default());
-            crate::auth::missing(&subject, action, what)
-        }
+    let because = granted.as_ref().zip(topic.as_deref()).map(|(granted, topic)| match granted {
+        Some(grant) => format!("grant {grant}"),
+        None => crate::auth::missing(&subject, action, What::Topic(topic)),
     });
     Ok(Session {
         subject: Some(subject.to_string()),

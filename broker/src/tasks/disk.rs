@@ -74,13 +74,7 @@ const SPACE_TOLD_AGAIN: Duration = Duration::from_secs(10);
 pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let (mut healthy, mut reserve) = (true, true);
     let mut told: Option<Instant> = None;
-
-    loop {
-        tokio::select! {
-            () = cancel.cancelled() => return Ok(()),
-            () = tokio::time::sleep(Duration::from_millis(500)) => {}
-        }
-
+    while cancel.run_until_cancelled(tokio::time::sleep(Duration::from_millis(500))).await.is_some() {
         if reserve != broker.inner.store.has_reserve() {
             reserve = !reserve;
             if !reserve {
@@ -111,4 +105,5 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
         // The control task ends only with the process.
         let _ = broker.inner.control.inbox.send(ToControl::Input(Input::Storage { healthy })).await;
     }
+    Ok(())
 }

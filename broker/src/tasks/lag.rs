@@ -25,11 +25,7 @@ const SHOWN_MAX: usize = 1_000;
 /// None; what nobody says in time is left out until the next look.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let broker = service.cluster_layer();
-    loop {
-        tokio::select! {
-            () = cancel.cancelled() => return Ok(()),
-            () = tokio::time::sleep(LOOK_EVERY) => {}
-        }
+    while cancel.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
         let coordinated = broker.inner.groups.places().await;
         let places: Vec<_> = coordinated.values().flat_map(|groups| groups.values()).flatten().collect();
         let ends = broker.inner.ends.of(places.iter().map(|(at, _)| **at).collect()).await;
@@ -42,6 +38,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         let found = image.map(|image| lags(&image, &coordinated, &ends, &ages)).unwrap_or_default();
         *broker.inner.lags.lock().expect("no holder of this lock panics") = found;
     }
+    Ok(())
 }
 
 /// Returns the largest lags, of partitions whose ends are known.
