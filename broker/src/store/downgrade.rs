@@ -3,19 +3,13 @@
 use super::error::{OpenError, StoreError};
 use super::migrate::close_without_log;
 use super::numbers::integer;
-use super::producers::Update;
 use super::scan::Scan;
-use super::seal::Sealer;
-use super::segment::Segments;
 use super::shared::Shared;
-use super::tuning::Tuning;
-use super::volume::{self, Paths, io, suffixed, sync_directory};
+use super::volume::{self, Paths, io, remove, suffixed, sync_directory};
 use super::{parts, recover, schema};
-use pubsub_core::ids::StorageId;
 use rusqlite::{Connection, params};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use uuid::Uuid;
 
 const COPY: &str = "
 INSERT INTO volume SELECT one, storage_id, boot FROM current.volume;
@@ -63,21 +57,10 @@ pub fn downgrade(dir: &Path) -> Result<(), OpenError> {
     remove(&retired, &[""])
 }
 
-fn remove(path: &Path, suffixes: &[&str]) -> Result<(), OpenError> {
-    let mut existing = suffixes.iter().map(|suffix| suffixed(path, suffix)).filter(|path| path.exists());
-    existing.try_for_each(|path| std::fs::remove_file(&path).map_err(io("remove", &path)))
-}
-
 fn write_copy(paths: &Paths, current: &Connection, path: &Path) -> Result<(), OpenError> {
     let copy = schema::open_writer(path, &schema::RECORDS_FOR_ROLLBACK)?;
     let write = || -> Result<(), StoreError> {
-        let storage_id =
-            StorageId(Uuid::from_bytes(
-                current.query_row("SELECT storage_id FROM volume", [], |row| row.get(0))?,
-            ));
-        let (sealer, logs) = (Sealer::load(current, [].iter())?.0, recover::load(current)?.0);
-        let shared =
-            Shared::new(sealer, Segments::new(paths.clone(), storage_id), Tuning::from_environment(), logs);
+        let shared = recover::for_reading(paths.clone(), current, &[])?;
         // A write-ahead log would need the space twice.
         copy.query_one("PRAGMA journal_mode=DELETE", [], |_| Ok(()))?;
         copy.execute("ATTACH CAST(?1 AS TEXT) AS current", [paths.records.as_os_str().as_bytes()])?;
@@ -114,9 +97,7 @@ fn copy_logs(shared: &Shared, current: &Connection, copy: &Connection) -> Result
                 part.bytes += row.bytes;
             }
         }
-        let logs = shared.logs();
-        let unsaved = logs[&partition].rows.iter().filter(|stored| stored.row.header.base >= part.saved_end);
-        Update::of(unsaved.map(|stored| &**stored)).write(copy, part.id)?;
+        shared.logs()[&partition].unsaved_producers().write(copy, part.id)?;
         parts::save(copy, partition, &mut part)?;
     }
     Ok(())

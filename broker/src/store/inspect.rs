@@ -8,13 +8,11 @@ use super::error::{OpenError, StoreError};
 use super::numbers::{integer, unsigned};
 use super::row::Row;
 use super::scan::Scan;
-use super::seal::{Sealer, StorageKey};
-use super::segment::Segments;
+use super::seal::StorageKey;
 use super::shared::Shared;
-use super::tuning::Tuning;
 use super::volume::Paths;
 use super::{keys, recover, schema};
-use pubsub_core::ids::{Offset, StorageId, TopicPartition};
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::{Batch, RecordStart, ValueKind};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value;
@@ -23,7 +21,6 @@ use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use uuid::Uuid;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -116,12 +113,7 @@ impl Inspector {
         let path = paths.records.clone();
         let failed = |source| OpenError::sqlite(&path, source);
         let sql = schema::open_current(&path)?;
-        let storage_id =
-            sql.query_row("SELECT storage_id FROM volume", [], |row| row.get(0)).map_err(failed)?;
-        let segments = Segments::new(paths, StorageId(Uuid::from_bytes(storage_id)));
-        let (logs, _) = recover::load(&sql).map_err(failed)?;
-        let (sealer, _) = Sealer::load(&sql, keys.iter()).map_err(failed)?;
-        let shared = Shared::new(sealer, segments, Tuning::from_environment(), logs);
+        let shared = recover::for_reading(paths, &sql, keys).map_err(failed)?;
         let mut source =
             Source { shared, sql, replicas: Vec::new(), chunks: Vec::new(), loaded: Loaded::default() };
         let views = Connection::open_in_memory().map_err(failed)?;

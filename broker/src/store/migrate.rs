@@ -6,7 +6,7 @@
 use super::catalog::PLAINTEXT;
 use super::error::OpenError;
 use super::schema::MIGRATED;
-use super::volume::{Paths, io, suffixed, sync_directory};
+use super::volume::{Paths, io, remove, suffixed, sync_directory};
 use super::{checkpoint, schema};
 use rusqlite::Connection;
 use std::path::{Path, PathBuf};
@@ -64,12 +64,7 @@ pub(super) fn to_segments(paths: &Paths, old: Connection) -> Result<Connection, 
         _ => OpenError::sqlite(&paths.records, source),
     })?;
     // Leftovers of an earlier attempt, and of an earlier release's vacuum.
-    for suffix in [".next", ".next-wal", ".next-shm", ".next-journal", ".new", ".new-journal"] {
-        let path = suffixed(&paths.records, suffix);
-        if path.exists() {
-            std::fs::remove_file(&path).map_err(io("remove", &path))?;
-        }
-    }
+    remove(&paths.records, &[".next", ".next-wal", ".next-shm", ".next-journal", ".new", ".new-journal"])?;
     let file_bytes = std::fs::metadata(&paths.records).map_err(io("look at", &paths.records))?.len();
     let new = schema::open_writer(&next, &schema::RECORDS)?;
     fill(&new, &paths.records, file_bytes)

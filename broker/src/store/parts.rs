@@ -2,6 +2,7 @@
 
 use super::head::HeadRow;
 use super::numbers::{integer, unsigned};
+use super::producers::Update;
 use super::row::Row;
 use super::schema::OFFSET_END;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicPartition};
@@ -42,6 +43,12 @@ pub(super) type Logs = BTreeMap<TopicPartition, Log>;
 impl Log {
     pub(super) fn head_start(&self) -> Offset {
         self.rows.front().map_or(self.part.log_end, |first| first.row.header.base)
+    }
+
+    /// Returns the changes to producers that only the head has.
+    pub(super) fn unsaved_producers(&self) -> Update {
+        let unsaved = self.rows.iter().filter(|stored| stored.row.header.base >= self.part.saved_end);
+        Update::of(unsaved.map(|stored| &**stored))
     }
 
     pub(super) fn bytes(&self) -> u64 {

@@ -6,16 +6,18 @@ use super::error::{OpenError, StoreError};
 use super::head::Head;
 use super::numbers::integer;
 use super::parts::{self, Log, Logs, epochs};
-use super::producers::Update;
 use super::schema;
+use super::seal::{Sealer, StorageKey};
 use super::segment::Segments;
 use super::shared::Shared;
-use super::volume::{io, sync_directory};
-use pubsub_core::ids::TopicPartition;
+use super::tuning::Tuning;
+use super::volume::{Paths, io, sync_directory};
+use pubsub_core::ids::{StorageId, TopicPartition};
 use pubsub_core::partition::StoredReplica;
 use rusqlite::Connection;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use uuid::Uuid;
 
 /// What the committer starts with; see its fields.
 #[derive(Default)]
@@ -58,6 +60,15 @@ pub(super) fn load(sql: &Connection) -> rusqlite::Result<(Logs, Found)> {
     Ok((logs, found))
 }
 
+/// Loads what is needed to read a volume without a broker.
+pub(super) fn for_reading(paths: Paths, sql: &Connection, keys: &[StorageKey]) -> rusqlite::Result<Shared> {
+    let storage_id = sql.query_row("SELECT storage_id FROM volume", [], |row| row.get(0))?;
+    let segments = Segments::new(paths, StorageId(Uuid::from_bytes(storage_id)));
+    let (logs, _) = load(sql)?;
+    let (sealer, _) = Sealer::load(sql, keys.iter())?;
+    Ok(Shared::new(sealer, segments, Tuning::from_environment(), logs))
+}
+
 /// Checks each log, and returns the replicas.
 ///
 /// # Errors
@@ -67,7 +78,6 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> Result<Vec<StoredRe
     let sql = sql.unchecked_transaction().map_err(|source| OpenError::sqlite(path, source))?;
     let replica = |partition: TopicPartition, log: &Log| {
         check_log(shared, &sql, partition, log)?;
-        let unsaved = log.rows.iter().filter(|stored| stored.row.header.base >= log.part.saved_end);
         Ok(StoredReplica {
             partition,
             leader_epoch: log.part.leader_epoch,
@@ -75,7 +85,7 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> Result<Vec<StoredRe
             log_end: log.part.log_end,
             high_watermark: log.part.high_watermark,
             epochs: epochs(&sql, log.part.id)?,
-            producers: Update::of(unsaved.map(|stored| &**stored)).stored(&sql, log.part.id)?,
+            producers: log.unsaved_producers().stored(&sql, log.part.id)?,
         })
     };
     let logs = shared.logs();

@@ -98,6 +98,12 @@ pub(super) fn suffixed(path: &Path, suffix: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
+/// Removes the files with these suffixes that exist, in order.
+pub(super) fn remove(path: &Path, suffixes: &[&str]) -> Result<(), OpenError> {
+    let mut existing = suffixes.iter().map(|suffix| suffixed(path, suffix)).filter(|path| path.exists());
+    existing.try_for_each(|path| std::fs::remove_file(&path).map_err(io("remove", &path)))
+}
+
 pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenError {
     move |source| OpenError::Io { action, path: path.to_owned(), source }
 }
