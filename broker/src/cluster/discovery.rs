@@ -84,7 +84,7 @@ pub(crate) async fn register(
         if let Some(map) = map {
             handle.learn(map).await;
             // Asked by itself just now; the answer came from a process that knows this broker.
-            tokio::select! { () = handle.register.notified() => {} () = std::future::ready(()) => {} }
+            futures::FutureExt::now_or_never(handle.register.notified());
         }
         let pause = if failures == 0 { 10_000 } else { 200 << failures.min(5) };
         let jitter = rand::rng().random_range(0.8..1.2);

@@ -139,6 +139,7 @@ pub(crate) fn decode(text: &str) -> Cow<'_, str> {
     while at < bytes.len() {
         let escaped = bytes
             .get(at + 1..at + 3)
+            .filter(|two| two.iter().all(u8::is_ascii_hexdigit))
             .and_then(|two| u8::from_str_radix(std::str::from_utf8(two).ok()?, 16).ok());
         match (bytes[at], escaped) {
             (b'%', Some(byte)) => {
@@ -186,6 +187,7 @@ mod tests {
     fn an_empty_parameter_counts_as_not_given() {
         assert_eq!(Query::parse(Some("group_id=&topic=a+b%2Fc")).text("group_id"), None);
         assert_eq!(Query::parse(Some("group_id=&topic=a+b%2Fc")).text("topic"), Some("a b/c"));
+        assert_eq!(decode("%+5"), "% 5");
     }
 
     fn parameters() -> impl Strategy<Value = String> {
