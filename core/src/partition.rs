@@ -431,16 +431,21 @@ impl Replicas {
         }
     }
 
-    fn settle_touched(&mut self) {
+    /// Returns how many publishers were acknowledged that had waited for followers.
+    fn settle_touched(&mut self) -> usize {
+        let mut acknowledged = 0;
         while let Some(partition) = self.touched.pop_first() {
-            self.settle(partition);
+            acknowledged += self.settle(partition);
         }
+        acknowledged
     }
 
     /// Draws the consequences of a step, each partition and link once.
     fn finish(&mut self) -> Vec<Action> {
-        self.settle_touched();
-        self.place_gathered();
+        let acknowledged = self.settle_touched();
+        if self.rounds.is_open(self.now, acknowledged) {
+            self.place_gathered();
+        }
         self.settle_touched();
         self.wake_deferred();
         while let Some(id) = self.busy.pop_first() {

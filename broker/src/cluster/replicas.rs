@@ -1,6 +1,7 @@
 //! The task that owns all replicas of this broker: it gathers what arrives into one batch per partition, hands writes to
 //! the store and requests to peers, and answers publishers. What is right it leaves to the machine.
 
+mod pusher;
 mod restore;
 
 use crate::cluster::control::ToControl;
@@ -8,7 +9,7 @@ use crate::metrics::Metrics;
 use crate::peer::link::Links;
 use crate::store::Store;
 use anyhow::Context;
-use bytes::Bytes;
+
 use pubsub_core::Mono;
 use pubsub_core::control::image::Image;
 use pubsub_core::control::{Input as ControlInput, Ticket};
@@ -19,7 +20,7 @@ use pubsub_core::partition::{
 };
 use pubsub_core::record::Batch;
 use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest};
-use pubsub_core::wire::link::Kind;
+use pusher::Pusher;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
@@ -483,39 +484,5 @@ impl ReplicasTask {
                 .send(ToReplicas::Input(Box::new(Input::Loaded { to, partition, from, batches })))
                 .await;
         });
-    }
-}
-
-/// Carries requests to one follower's broker, one at a time.
-struct Pusher {
-    to: BrokerId,
-    links: Links,
-    replicas: mpsc::Sender<ToReplicas>,
-    metrics: Arc<Metrics>,
-    timeout: Duration,
-}
-
-impl Pusher {
-    async fn run(self, mut requests: mpsc::Receiver<ReplicateRequest>) {
-        while let Some(request) = requests.recv().await {
-            let body = pubsub_core::wire::replicate::encode(&request);
-            self.metrics.bytes_pushed.inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
-            let parts = [body, Bytes::new()];
-            let reply = match self.links.ask(self.to, Kind::Replicate, parts, self.timeout).await {
-                Ok(reply) => serde_json::from_slice(&reply).ok(),
-
-                Err(error) => {
-                    tracing::debug!(peer = %self.to, %error, "a replication request got no response");
-                    self.links.hang_up(self.to);
-                    None
-                }
-            };
-            self.metrics.pushes.inc();
-            self.metrics.pushes_failed.inc_by(u64::from(reply.is_none()));
-            let input = Box::new(Input::Reply { from: self.to, reply });
-            if self.replicas.send(ToReplicas::Input(input)).await.is_err() {
-                return;
-            }
-        }
     }
 }

@@ -123,9 +123,6 @@ impl Replicas {
     /// Places what was gathered in partitions that are not busy, stages one write of it and wakes the links to the
     /// followers. To be called after whatever may end that a partition is busy.
     pub(super) fn place_gathered(&mut self) {
-        if !self.rounds.is_open(self.now) {
-            return;
-        }
         let idle: Vec<_> =
             self.gathered.keys().filter(|partition| !self.is_busy(**partition)).copied().collect();
         for partition in idle {

@@ -11,17 +11,16 @@ use crate::wire::internal::AlterIsr;
 use std::collections::BTreeSet;
 
 impl Replicas {
-    /// Settles a led partition in which something moved.
-    pub(super) fn settle(&mut self, partition: TopicPartition) {
+    /// Settles a led partition in which something moved. Returns how many publishers it acknowledged that had waited for followers.
+    pub(super) fn settle(&mut self, partition: TopicPartition) -> usize {
         let me = self.config.me;
-        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
+        let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return 0 };
         let high_watermark = leading.high_watermark(log, me, self.rules);
         let moved = high_watermark > log.high_watermark;
         log.high_watermark = high_watermark;
+        let waiting = leading.waiting_all.len();
         let done = leading.answerable(log);
-        if leading.isr.len() > 1 {
-            self.rounds.acknowledged(done.len());
-        }
+        let acknowledged = if leading.isr.len() > 1 { waiting - leading.waiting_all.len() } else { 0 };
         for (ticket, appended) in done {
             self.out.rest.push(Action::Acked { ticket, result: Ok(appended) });
         }
@@ -43,6 +42,7 @@ impl Replicas {
         // After the high watermark: a follower that is behind what can be committed without it would hold it back.
         self.ask(partition, false);
         self.wake_awaited(partition);
+        acknowledged
     }
 
     /// Wakes the followers whose response is needed. After `ask`, because a member that is being added must confirm leadership too.

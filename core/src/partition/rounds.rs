@@ -37,8 +37,6 @@ pub(super) struct Rounds {
     is_urgent: bool,
     /// Whether the shell may have more appends at hand.
     is_unflushed: bool,
-    /// Publishers acknowledged since [`Rounds::is_open`] was last called.
-    acknowledged: usize,
     /// Commits after which no publisher is waited for, because most did not return last time.
     skip: u32,
     skipped_last: u32,
@@ -65,13 +63,9 @@ impl Rounds {
         (self.phase, self.started) = (Phase::InFlight { until: now + IN_FLIGHT_MS }, now);
     }
 
-    pub(super) fn acknowledged(&mut self, publishers: usize) {
-        self.acknowledged += publishers;
-    }
-
-    /// Returns whether waiting records may be appended now. To be called once in each step.
-    pub(super) fn is_open(&mut self, now: Mono) -> bool {
-        self.await_acknowledged(now);
+    /// Returns whether waiting records may be appended now. To be called once in each step, with the publishers that it acknowledged.
+    pub(super) fn is_open(&mut self, now: Mono, acknowledged: usize) -> bool {
+        self.await_publishers(now, acknowledged);
         match self.phase {
             _ if self.is_urgent => {}
             Phase::Open => {}
@@ -94,8 +88,7 @@ impl Rounds {
         !self.is_unflushed
     }
 
-    fn await_acknowledged(&mut self, now: Mono) {
-        let new = std::mem::take(&mut self.acknowledged);
+    fn await_publishers(&mut self, now: Mono, new: usize) {
         match &mut self.phase {
             _ if new == 0 => {}
             Phase::Returning { acknowledged, .. } => *acknowledged += new,

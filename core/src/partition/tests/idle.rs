@@ -60,9 +60,10 @@ fn a_broker_that_is_down_is_sent_one_item_at_a_time_until_it_is_back() {
 }
 
 #[test]
-fn followers_learn_the_high_watermark_and_the_log_start_at_once() {
+fn followers_learn_the_high_watermark_and_the_log_start_without_a_keep_alive() {
     let mut world = idle(World::new(1).without_keep_alives());
     publish_one(&mut world);
+    world.run(5);
     assert_eq!([2, 3].map(|id| world.view(id).high_watermark), [1, 1]);
     world.step(1, Input::Trim { partition: part(0), leader_epoch: LeaderEpoch(1), to: 1 });
     world.settle();

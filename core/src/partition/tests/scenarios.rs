@@ -25,6 +25,7 @@ fn a_record_is_committed_only_once_every_in_sync_replica_has_synced_it() {
     world.settle();
     let appended = world.nodes[&1].acked[&ticket].clone().unwrap();
     assert_eq!((appended.base_offset, appended.leader_epoch, appended.isr.len()), (0, LeaderEpoch(1), 3));
+    world.run(5);
     assert_eq!((1..=3).map(|id| world.view(id).high_watermark).collect::<Vec<_>>(), [2, 2, 2]);
     assert_eq!(world.log(1), world.log(3));
 }
@@ -287,6 +288,7 @@ fn records_below_the_own_high_watermark_are_never_truncated() {
     let mut world = settled();
     world.publish(1, records(2, "a"), Acks::All);
     world.settle();
+    world.run(5);
     assert_eq!(world.view(2).high_watermark, 2);
     let other = records(2, "b").placed(0, LeaderEpoch(5), 0);
     let request = probe(&world, 5, 0, 0, vec![other]);

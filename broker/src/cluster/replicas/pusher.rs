@@ -1,0 +1,45 @@
+//! Carries replication requests to one follower's broker, one at a time.
+
+use super::ToReplicas;
+use crate::metrics::Metrics;
+use crate::peer::link::Links;
+use bytes::Bytes;
+use pubsub_core::ids::BrokerId;
+use pubsub_core::partition::Input;
+use pubsub_core::wire::internal::ReplicateRequest;
+use pubsub_core::wire::link::Kind;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+pub(super) struct Pusher {
+    pub(super) to: BrokerId,
+    pub(super) links: Links,
+    pub(super) replicas: mpsc::Sender<ToReplicas>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) timeout: Duration,
+}
+
+impl Pusher {
+    pub(super) async fn run(self, mut requests: mpsc::Receiver<ReplicateRequest>) {
+        while let Some(request) = requests.recv().await {
+            let body = pubsub_core::wire::replicate::encode(&request);
+            self.metrics.bytes_pushed.inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
+            let parts = [body, Bytes::new()];
+            let reply = match self.links.ask(self.to, Kind::Replicate, parts, self.timeout).await {
+                Ok(reply) => serde_json::from_slice(&reply).ok(),
+                Err(error) => {
+                    tracing::debug!(peer = %self.to, %error, "a replication request got no response");
+                    self.links.hang_up(self.to);
+                    None
+                }
+            };
+            self.metrics.pushes.inc();
+            self.metrics.pushes_failed.inc_by(u64::from(reply.is_none()));
+            let input = Box::new(Input::Reply { from: self.to, reply });
+            if self.replicas.send(ToReplicas::Input(input)).await.is_err() {
+                return;
+            }
+        }
+    }
+}
