@@ -98,8 +98,8 @@ pub struct Args {
     /// rewritten once half of it is deleted, after a day, or when the disk is full.
     #[arg(long, env = "PUBSUB_VACUUM")]
     vacuum: bool,
-    /// Delete a group and its offsets after this long without members, workers or commits, e.g. "30d". Groups with stored settings
-    /// are kept. Use the same value on every broker [default: groups never expire].
+    /// Delete a consumer group and its offsets after this long without members or commits, e.g. "30d". Work queues are
+    /// kept. Use the same value on every broker [default: groups never expire].
     #[arg(long, env = "PUBSUB_GROUP_EXPIRY", value_name = "DURATION", value_parser = duration_ms)]
     group_expiry: Option<u64>,
     /// Export per-partition metrics for at most this many of the broker's replicas. Those of under-replicated partitions come first

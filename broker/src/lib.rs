@@ -308,8 +308,16 @@ impl Shared {
 }
 
 /// Starts the background tasks.
-fn spawn_background(running: &mut shutdown::Tasks, service: &Service, graves: mpsc::Receiver<Grave>) {
+fn spawn_background(
+    running: &mut shutdown::Tasks,
+    service: &Service,
+    graves: mpsc::Receiver<Grave>,
+    expires_groups: bool,
+) {
     let broker = service.cluster_layer();
+    if expires_groups {
+        broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
+    }
     running.spawn("dead letters", |cancel| tasks::dead_letter::run(service.clone(), graves, cancel));
     running.spawn("delayed records", |cancel| tasks::delay::run(service.clone(), cancel));
     running.spawn("topic names", |cancel| tasks::disk::name_topics(broker.clone(), cancel));
@@ -361,15 +369,8 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let (control_task, control) = shared.control(&config, &listeners, opened.meta, opened.hard).await?;
     let (replicas_task, replicas) = shared.replicas(&control, &opened.store, opened.replicas);
     let (me, questions) = (shared.me, shared.links(&control));
-
-    let (groups_task, groups, graves) = groups::task(
-        me,
-        control.clone(),
-        replicas.clone(),
-        opened.store.clone(),
-        questions.clone(),
-        config.group_expiry_ms,
-    );
+    let (groups_task, groups, graves) =
+        groups::task(me, &control, &replicas, &opened.store, &questions, config.group_expiry_ms);
     let ends = Ends::new(me, control.images.clone(), replicas.clone(), questions.clone());
     let discovery = discovery::DiscoveryHandle::new(shared.endpoints.clone(), control.inbox.clone());
     let stopping = CancellationToken::new();
@@ -397,9 +398,6 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             gate: gate::Gate::default(),
         }),
     };
-    if config.group_expiry_ms.is_some() {
-        broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
-    }
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));
     let api = listeners.api(&service, config.cors_origins);
     let kafka = Kafka::new(service.clone());
@@ -416,10 +414,9 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let encryption = Encryption { cluster: shared.tls.clone(), certificate: None, only: config.tls_only };
     tasks.control_thread(control_task, listeners.peer, peer_api::router(served), encryption.clone())?;
     tasks.spawn("replicas", |cancel| replicas_task.run(cancel));
-
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
     tasks.spawn("damage", |cancel| shared.mender(&control, &opened.store).run(opened.damaged, cancel));
-    spawn_background(&mut tasks, &service, graves);
+    spawn_background(&mut tasks, &service, graves, config.group_expiry_ms.is_some());
     if let Some(url) = config.discovery_url {
         let register = |cancel| discovery::register(discovery, shared.peers, url, announcement, cancel);
         tasks.spawn("discovery", register);

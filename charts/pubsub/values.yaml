@@ -42,7 +42,7 @@ broker:
   minFreeBytes: null
   # After each broker start, rewrite the segment files that hold deleted records, returning their space sooner.
   vacuum: false
-  # Delete a group and its offsets after this long without members, workers or commits, e.g. 30d. If null, groups never expire.
+  # Delete a consumer group and its offsets after this long without members or commits, e.g. 30d. If null, groups never expire.
   groupExpiry: null
   # Each broker exports per-partition metrics for at most this many partitions, under-replicated ones first. If null, for all.
   metricsMaxPartitions: null

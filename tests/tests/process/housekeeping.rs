@@ -17,13 +17,18 @@ async fn cluster_with(name: &str, value: &str) -> Arc<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_abandoned_group_expires_and_one_with_settings_stays() {
+async fn an_abandoned_group_expires_and_work_queues_stay() {
     let cluster = cluster_with("PUBSUB_GROUP_EXPIRY", "2s").await;
     let (topic, http) = (Topic::create(&cluster, 1, "orders", "rf=3").await, Http::new());
     let url = |group: &str| format!("{}/groups/{group}", cluster.url(2));
     topic.publish(1, "a").await;
     let settings = Content::json(json!({"topic": topic.name, "max_attempts": 3}).to_string());
     http.send("PATCH", &url("configured"), settings).await.unwrap().expect(200);
+    let take = json!({"topic": topic.name, "group_id": "unconfigured", "wait_ms": 10_000});
+    let taken = http.post_json(&format!("{}/take", cluster.url(3)), &take).await.unwrap().expect(200);
+    let done =
+        json!({"topic": topic.name, "group_id": "unconfigured", "done": [taken["records"][0]["receipt"]]});
+    http.post_json(&format!("{}/ack", cluster.url(3)), &done).await.unwrap().expect(200);
     topic.commit(1, "abandoned", "gone", 0).await.unwrap().expect(200);
     eventually("the group is deleted, and that is logged", TIMEOUT, async || {
         ensure!(http.get(&url("abandoned")).await?.status == 404);
@@ -32,7 +37,9 @@ async fn an_abandoned_group_expires_and_one_with_settings_stays() {
         Ok(())
     })
     .await;
-    http.get(&url("configured")).await.unwrap().expect(200);
+    for queue in ["configured", "unconfigured"] {
+        http.get(&url(queue)).await.unwrap().expect(200);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

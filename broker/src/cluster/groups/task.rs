@@ -80,10 +80,10 @@ pub(crate) struct GroupsTask {
 /// Makes the task and the handle onto it.
 pub(crate) fn task(
     me: BrokerId,
-    control: ControlHandle,
-    replicas: ReplicasHandle,
-    store: Store,
-    questions: Links,
+    control: &ControlHandle,
+    replicas: &ReplicasHandle,
+    store: &Store,
+    questions: &Links,
     expiry_ms: Option<u64>,
 ) -> (GroupsTask, GroupsHandle, mpsc::Receiver<Grave>) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
@@ -95,14 +95,15 @@ pub(crate) fn task(
         store: store.clone(),
         questions: questions.clone(),
     };
-    let handle = GroupsHandle { me, inbox: to_self.clone(), control: control.clone(), questions };
+    let handle =
+        GroupsHandle { me, inbox: to_self.clone(), control: control.clone(), questions: questions.clone() };
     let task = GroupsTask {
         me,
         inbox,
         to_self,
-        images: control.images,
-        replicas,
-        store,
+        images: control.images.clone(),
+        replicas: replicas.clone(),
+        store: store.clone(),
         coordinated: BTreeMap::new(),
         replies: HashMap::new(),
         next_ticket: 0,

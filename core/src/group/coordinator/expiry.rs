@@ -44,7 +44,7 @@ impl Expiry {
 }
 
 impl Groups {
-    /// Deletes groups from now on that have had no members, no workers and no commits for `limit_ms`.
+    /// From now on, deletes consumer groups that have had no members and no commits for `limit_ms`.
     pub fn expire_after(&mut self, now: Mono, limit_ms: u64) {
         (self.expiry.limit_ms, self.expiry.step_began) = (Some(limit_ms), now);
     }
@@ -59,14 +59,10 @@ impl Groups {
         self.expiry.step_began = now;
         self.sweep(now);
         let (mut before, mut expired) = (std::mem::take(&mut self.expiry.idle_ms), BTreeSet::new());
+        // A work queue promises that no job is forgotten, and a Subscription would start it again from its first record.
+        let queues: BTreeSet<&GroupId> = self.work.groups().collect();
         let mut candidates = self.positions.groups();
-        candidates.extend(self.work.groups().cloned());
-        // Settings are declared by a person or a Subscription, who also deletes them.
-        candidates.retain(|group| {
-            !self.groups.contains_key(group)
-                && !self.work.is_in_use(group, None)
-                && !self.work.is_configured(group)
-        });
+        candidates.retain(|group| !self.groups.contains_key(group) && !queues.contains(group));
         for group in candidates {
             let idle_ms = before.get(&group).map_or(0, |idle_ms| idle_ms + step_ms);
             if idle_ms >= limit_ms {
@@ -78,7 +74,7 @@ impl Groups {
             }
         }
         self.next.records.extend(before.keys().map(|group| records::of_idle_time(group, None)));
-        self.forget_work(|group, _| expired.contains(group));
+
         let gone = |group: &GroupId| expired.contains(group);
         self.next.records.extend(self.positions.forget(|reader, _| reader.group().is_some_and(gone)));
         self.next.expired.extend(expired);

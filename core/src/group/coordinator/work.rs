@@ -72,10 +72,6 @@ impl Work {
         of_group.any(|(id, found)| topic.is_none_or(|topic| topic == id) && found.is_in_use())
     }
 
-    pub(super) fn is_configured(&self, group: &GroupId) -> bool {
-        self.of_group(group).any(|(_, topic)| topic.configured)
-    }
-
     fn of_group(&self, group: &GroupId) -> impl Iterator<Item = (TopicId, &Topic)> {
         let from = (group.clone(), TopicId(uuid::Uuid::nil()));
         let of_group = self.topics.range(from..).take_while(move |((name, _), _)| name == group);

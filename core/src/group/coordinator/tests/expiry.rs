@@ -95,7 +95,7 @@ fn a_group_is_kept_while_it_has_a_member() {
 }
 
 #[test]
-fn a_group_with_settings_is_kept() {
+fn a_work_queue_is_kept() {
     let mut site = Expiring::new(8);
     site.world.fail_over(0);
     let change = SettingsChange::default();
