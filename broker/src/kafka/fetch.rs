@@ -70,7 +70,7 @@ impl Conversation {
                 let ((topic, at), epoch) = (place?, LeaderEpoch(u32::try_from(epoch).unwrap_or_default()));
                 let found = service.epoch_end(&cx, &topic, at, epoch).await;
                 let (epoch, end) = found.map_err(|error| topic_code(&error))?;
-                Ok((epoch.map_or(-1, number), end))
+                Ok((number(epoch), end))
             };
             let mut all = Vec::with_capacity(wanted.len());
             for (name, partitions) in wanted {

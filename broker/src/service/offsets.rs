@@ -157,7 +157,8 @@ impl Service {
         Ok((ends, Some(first).filter(|first| *first < ends.high_watermark)))
     }
 
-    /// Returns the newest leader epoch that is not above the given one, and where its records end; without one, the log's start.
+    /// Returns the newest leader epoch that is not above the given one, and where its records end. Without one, it returns the
+    /// given epoch and the log's start, as Kafka does: a client that is told of no epoch resets its offset, and may skip records.
     ///
     /// # Errors
     /// 401 or 403; 503 unless this broker leads the partition.
@@ -167,11 +168,11 @@ impl Service {
         topic: &Topic,
         at: TopicPartition,
         epoch: LeaderEpoch,
-    ) -> ServiceResult<(Option<LeaderEpoch>, Offset)> {
+    ) -> ServiceResult<(LeaderEpoch, Offset)> {
         let (ends, _) = self.leader_offsets(cx, topic, at, None, true).await?;
         let starts = self.broker.inner.store.epochs(at).await.map_err(|error| unreadable(&error))?;
-        let found = Epochs::new(starts).newest_up_to(epoch, ends.high_watermark);
-        Ok(found.map_or((None, ends.log_start), |(epoch, end)| (Some(epoch), end)))
+        // A new leader's high watermark may be below what its predecessor delivered, which would look like a truncation.
+        Ok(Epochs::new(starts).newest_up_to(epoch, ends.acked_end).unwrap_or((epoch, ends.log_start)))
     }
 
     async fn offset_at(&self, replica: BrokerId, at: TopicPartition, start: Start) -> ServiceResult<Offset> {

@@ -1,6 +1,6 @@
 //! Every reader reads what either protocol accepted.
 
-use super::{CLUSTER, PATIENCE, json_records, kafka_records, produce, pubsub};
+use super::{CLUSTER, PATIENCE, json_records, kafka_records, produce, pubsub, to_leader};
 use anyhow::ensure;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -136,4 +136,29 @@ async fn a_long_header_name_with_a_long_list_reaches_kafka_clients() {
     assert!(
         kafka_records(&cluster, &topic).await[0].headers == [(name, Some(list.to_string().into_bytes()))]
     );
+}
+
+/// Clients reset their offset when they are told of no epoch, and with `auto.offset.reset=latest` they then skip records.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_epoch_without_records_does_not_look_like_a_truncation() {
+    let cluster = CLUSTER.get().await;
+    let topic = Topic::create(&cluster, 1, "epochs", "rf=3").await;
+    let end_of_first_epoch = async || {
+        let mut kafka = to_leader(&cluster, &topic).await;
+        let response = kafka.call(pubsub_core::kafka::Api::OffsetForLeaderEpoch, 2, |to| {
+            to.i32(1).string(&topic.name).i32(1).i32(0).i32(-1).i32(1)
+        });
+        let response = response.await.unwrap();
+        let mut from = pubsub_core::kafka::codec::Reader::new(&response, false);
+        let _head = (from.i32(), from.i32(), from.string(), from.i32());
+        let (code, _partition) = (from.i16().unwrap(), from.i32());
+        (code, from.i32().unwrap(), from.i64().unwrap())
+    };
+    assert_eq!(end_of_first_epoch().await, (0, 1, 0));
+
+    let successor = (topic.leader().await % 3 + 1).to_string();
+    topic.wait_isr(1, &[1, 2, 3]).await;
+    pubsub(&cluster, &["topic", "elect", &topic.name, "--partition", "0", "--broker-id", &successor]).await;
+    topic.publish(1, "in the second epoch").await;
+    assert_eq!(end_of_first_epoch().await, (0, 1, 0));
 }
