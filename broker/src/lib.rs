@@ -26,7 +26,7 @@ use cluster::groups::Grave;
 use cluster::leave::Leave;
 use cluster::replicas::{ReplicasHandle, ReplicasParts, ReplicasTask};
 use cluster::watermarks::Ends;
-use cluster::{control, delayed, discovery, gate, groups, handover, replicas};
+use cluster::{control, delayed, discovery, groups, handover, replicas};
 use config::{Args, Config};
 use kafka::Kafka;
 use net::tls::{Certificate, Encryption};
@@ -395,7 +395,6 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
             started: shared.started,
             needs_level: AtomicU16::new(0),
             catch_up: Mutex::new(Some(CatchUp::default())),
-            gate: gate::Gate::default(),
         }),
     };
     let service = Service::new(broker.clone(), shared.access(config.access, &broker));

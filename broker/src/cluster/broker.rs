@@ -2,7 +2,7 @@
 
 use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::delayed::Delayed;
-use crate::cluster::gate::Gate;
+
 use crate::cluster::groups::GroupsHandle;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::cluster::watermarks::Ends;
@@ -90,7 +90,6 @@ pub(crate) struct Inner {
     pub(crate) needs_level: AtomicU16,
     /// `None` once all replicas here have been in sync since the start, or have stopped making progress.
     pub(crate) catch_up: Mutex<Option<CatchUp>>,
-    pub(crate) gate: Gate,
 }
 
 /// How long it may take to prove that this broker leads.
@@ -164,7 +163,7 @@ impl Broker {
     ) -> impl Future<Output = Result<Appended, AppendError>> + Send + use<> {
         let (begun, records) = (Instant::now(), u64::from(batch.count()));
         let leader_epoch = self.view(partition).map(|view| view.borrow().leader_epoch).unwrap_or_default();
-        let in_flight = self.inner.gate.enter(partition, leader_epoch);
+        let in_flight = self.inner.replicas.gate.enter(partition, leader_epoch);
         let handed = match self.inner.delayed.refuses(partition, &batch) {
             _ if in_flight.is_none() => Err(AppendError::NotLeader { leader: None }),
             true => Err(AppendError::TooManyDelayed),

@@ -7,6 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// Time between two checks whether a pause has expired.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+
 /// A partition in one leader epoch.
 pub(super) type Term = (TopicPartition, LeaderEpoch);
 
@@ -43,6 +46,16 @@ impl Gate {
         }
         *state.in_flight.entry(partition).or_default() += 1;
         Some(InFlight(self.clone(), partition))
+    }
+
+    /// Admits a write that must not be refused, once the partition is no longer paused.
+    pub(super) async fn await_entry(&self, partition: TopicPartition, leader_epoch: LeaderEpoch) -> InFlight {
+        loop {
+            match self.enter(partition, leader_epoch) {
+                Some(in_flight) => return in_flight,
+                None => tokio::time::sleep(CHECK_EVERY).await,
+            }
+        }
     }
 
     pub(super) fn pause(&self, terms: &[Term], lasts: Duration) {

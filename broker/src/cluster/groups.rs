@@ -33,13 +33,42 @@ const LAST_WORD: Duration = Duration::from_millis(150);
 const ONE_TRY: Duration = Duration::from_secs(6);
 
 enum ToGroups {
-    Request { partition: u32, request: GroupRequest, reply: oneshot::Sender<Answer> },
-    Loaded { partition: u32, leader_epoch: LeaderEpoch, groups: Box<Groups> },
-    LoadFailed { partition: u32, leader_epoch: LeaderEpoch },
-    Places { reply: oneshot::Sender<BTreeMap<u32, Places>> },
-    Settled { partition: u32, leader_epoch: LeaderEpoch, sure: bool, snapshot_at: Option<Offset> },
-    Looked { partition: u32, leader_epoch: LeaderEpoch, look: Look, found: Option<Found> },
-    Buried { partition: u32, leader_epoch: LeaderEpoch, hopeless: Hopeless, burial: Burial },
+    Request {
+        partition: u32,
+        request: GroupRequest,
+        reply: oneshot::Sender<Answer>,
+    },
+    Loaded {
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+        groups: Box<Groups>,
+    },
+    LoadFailed {
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+    },
+    Places {
+        reply: oneshot::Sender<BTreeMap<u32, Places>>,
+    },
+    Settled {
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+        sure: bool,
+        snapshot_at: Option<Offset>,
+        in_flight: Option<super::gate::InFlight>,
+    },
+    Looked {
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+        look: Look,
+        found: Option<Found>,
+    },
+    Buried {
+        partition: u32,
+        leader_epoch: LeaderEpoch,
+        hopeless: Hopeless,
+        burial: Burial,
+    },
 }
 
 /// A way to ask the coordinator of a group, here or elsewhere.

@@ -48,7 +48,7 @@ pub(crate) async fn pause_all(broker: &Broker, wait: Duration, lasts: Duration) 
 
 /// Pauses partitions, and returns those whose accepted records were all committed within `wait`.
 async fn pause(broker: &Broker, terms: &[Term], wait: Duration, lasts: Duration) -> Vec<Term> {
-    let (gate, deadline) = (&broker.inner.gate, Instant::now() + wait);
+    let (gate, deadline) = (&broker.inner.replicas.gate, Instant::now() + wait);
     gate.pause(terms, lasts);
     let mut busy: Vec<(Term, Option<Offset>)> = terms.iter().map(|term| (*term, None)).collect();
     let mut idle = Vec::new();
@@ -59,7 +59,7 @@ async fn pause(broker: &Broker, terms: &[Term], wait: Duration, lasts: Duration)
             };
             let view = view.borrow();
             // Records with `acks=leader` or `acks=none` are acknowledged before the next leader has them. The log end is
-            // read once, because the broker's own appends to internal topics are not paused.
+            // read once, because some of the broker's own appends are not paused.
             view.role != Role::Leader || view.high_watermark >= *log_end.get_or_insert(view.log_end)
         });
         idle.extend(done.map(|(term, _)| term));

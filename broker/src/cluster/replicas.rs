@@ -5,6 +5,7 @@ mod pusher;
 mod restore;
 
 use crate::cluster::control::ToControl;
+use crate::cluster::gate::Gate;
 use crate::metrics::Metrics;
 use crate::peer::link::Links;
 use crate::store::Store;
@@ -75,6 +76,8 @@ pub(crate) struct ReplicasHandle {
     inbox: mpsc::Sender<ToReplicas>,
     bytes: Arc<Semaphore>,
     views: Views,
+    /// For callers whose appends a handover waits for.
+    pub(super) gate: Gate,
 }
 
 impl ReplicasHandle {
@@ -271,7 +274,8 @@ pub(crate) fn task(parts: ReplicasParts) -> (ReplicasTask, ReplicasHandle) {
     let (written_tx, written) = watch::channel(None);
     let views = Views::default();
     let bytes = Arc::new(Semaphore::new(INFLIGHT_BYTES_MAX));
-    let handle = ReplicasHandle { inbox: to_self.clone(), bytes, views: views.clone() };
+    let handle =
+        ReplicasHandle { inbox: to_self.clone(), bytes, views: views.clone(), gate: Gate::default() };
     let task = ReplicasTask {
         parts,
         inbox,

@@ -105,3 +105,44 @@ async fn publish_kafka(cluster: &Cluster, topic: &Topic, via: u32, stop: &Stop) 
     }
     published
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_planned_change_of_coordinator_reserves_no_job_that_no_worker_receives() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let (topic, http, stop) =
+        (Topic::create(&cluster, 1, "jobs", "rf=3").await, Http::new(), Stop::default());
+    let (url, group) = (cluster.url(1), "workers");
+    topic.publish_many(1, (0..900).map(Into::into)).await;
+    let settings = Content::json(json!({"topic": topic.name, "ack_wait_ms": 3_600_000}).to_string());
+    http.send("PATCH", &format!("{url}/groups/{group}"), settings).await.unwrap().expect(200);
+    Topic::named(&cluster, "__groups").wait_isr(1, &[1, 2, 3]).await;
+    let take = async {
+        let (request, mut received) = (json!({"topic": topic.name, "group_id": group, "max_records": 1}), 0);
+        while !stop.stopped() {
+            let taken = http.post_json(&format!("{url}/take"), &request).await.unwrap().expect(200);
+            received += taken["records"].as_array().unwrap().len();
+        }
+        received
+    };
+    let elect = async {
+        let partition = pubsub_core::wire::client::partition_of_key(
+            group.as_bytes(),
+            pubsub_core::limits::GROUP_PARTITIONS,
+        );
+        for broker in [1, 2, 3].repeat(5) {
+            let elect = format!("{url}/admin/topics/__groups/elect?partition={partition}&broker_id={broker}");
+            eventually("the coordinator moves", DEADLINE, async || {
+                let response = http.post(&elect).await?;
+                ensure!(response.status == 200, "{}", response.text());
+                Ok(())
+            })
+            .await;
+            http.get(&format!("{url}/groups/{group}")).await.unwrap().expect(200);
+        }
+        stop.stop();
+    };
+    let (received, ()) = tokio::join!(take, elect);
+    let described = http.get(&format!("{url}/groups/{group}")).await.unwrap().expect(200);
+    assert_eq!(described["work"][0]["out"], received);
+}

@@ -8,6 +8,7 @@ use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::{OnlyIf, ReplicasHandle};
 use crate::peer::link::Links;
 use crate::store::Store;
+use futures::future::OptionFuture;
 use pubsub_core::Mono;
 use pubsub_core::access::quoted;
 use pubsub_core::control::Ticket;
@@ -222,9 +223,10 @@ impl GroupsTask {
                 // Whoever asked went away.
                 let _ = reply.send(ready.filter(|(_, places)| !places.is_empty()).collect());
             }
-            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at } => {
+            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at, in_flight } => {
                 // What an earlier term waited for was answered when the term ended.
                 self.step_in(partition, leader_epoch, Input::Settled { sure, snapshot_at });
+                drop(in_flight);
             }
             ToGroups::Looked { partition, leader_epoch, look, found } => {
                 self.step_in(partition, leader_epoch, Input::Looked { look, found });
@@ -283,6 +285,12 @@ impl GroupsTask {
     }
 
     fn request(&mut self, partition: u32, request: GroupRequest, reply: oneshot::Sender<Answer>) {
+        let term =
+            self.pausable(partition).zip(self.coordinated.get(&partition).map(Coordinated::leader_epoch));
+        // This refusal is definite, so the request is repeated at the next coordinator.
+        if term.is_some_and(|(at, leader_epoch)| self.replicas.gate.enter(at, leader_epoch).is_none()) {
+            return refuse(reply);
+        }
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
         self.replies.insert(ticket, reply);
@@ -344,11 +352,20 @@ impl GroupsTask {
         Some(TopicPartition { topic, partition })
     }
 
+    /// Returns a partition if another broker can take it over. Otherwise its groups are served until this broker stops.
+    fn pausable(&self, partition: u32) -> Option<TopicPartition> {
+        let at = self.topic_partition(partition)?;
+        (self.images.borrow().as_ref()?.partition(at)?.isr.len() > 1).then_some(at)
+    }
+
     fn append(&self, partition: u32, leader_epoch: LeaderEpoch, records: &[Record], snapshot: &[Record]) {
         let (before, behind) = (batches_of(records), batches_of(snapshot));
-        let at = self.topic_partition(partition);
+        let (at, pausable) = (self.topic_partition(partition), self.pausable(partition));
         let replicas = self.replicas.clone();
         self.spawn(async move {
+            // A handover waits until the responses are sent. Otherwise jobs could be reserved that no worker receives.
+            let in_flight =
+                OptionFuture::from(pausable.map(|at| replicas.gate.await_entry(at, leader_epoch))).await;
             let append = async |batches: Vec<Batch>| {
                 let mut first = None;
                 for batch in batches {
@@ -364,7 +381,7 @@ impl GroupsTask {
                 None => None,
             };
             let sure = snapshot_at.is_some();
-            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: snapshot_at.flatten() }
+            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: snapshot_at.flatten(), in_flight }
         });
     }
 
@@ -401,7 +418,7 @@ impl GroupsTask {
                 Some(at) => replicas.confirm(at, leader_epoch, CONFIRM_WAIT).await,
                 None => false,
             };
-            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: None }
+            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: None, in_flight: None }
         });
     }
 
