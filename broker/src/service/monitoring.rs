@@ -283,7 +283,9 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
     for family in [&metrics.high_watermark, &metrics.log_end, &metrics.isr_size] {
         family.clear();
     }
-    replicas.sort_unstable_by_key(|(is_healthy, topic, partition, ..)| (*is_healthy, *topic, *partition));
+    replicas.sort_unstable_by_key(|(is_healthy, topic, partition, ..)| {
+        (*is_healthy, topic.is_internal(), *topic, *partition)
+    });
     for (_, topic, partition, view, in_sync) in replicas.into_iter().take(metrics.partitions_max) {
         let label = PartitionLabel { topic: topic.to_string(), partition };
         metrics.high_watermark.get_or_create(&label).set(gauge(view.high_watermark));

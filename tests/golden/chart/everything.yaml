@@ -1606,6 +1606,8 @@ spec:
             - {name: PUBSUB_LOG, value: "pubsub_broker=debug,info"}
             - {name: PUBSUB_TIMEOUT_SCALE, value: "3"}
             - {name: PUBSUB_MIN_FREE_BYTES, value: "1073741824"}
+            - {name: PUBSUB_GROUP_EXPIRY, value: "30d"}
+            - {name: PUBSUB_METRICS_MAX_PARTITIONS, value: "0"}
             - {name: PUBSUB_VACUUM, value: "true"}
             - {name: PUBSUB_CORS_ORIGINS, value: "https://a.example,https://b.example"}
             - {name: PUBSUB_AUTH, value: "auto"}

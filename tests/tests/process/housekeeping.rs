@@ -24,7 +24,7 @@ async fn an_abandoned_group_expires_and_work_queues_stay() {
     topic.publish(1, "a").await;
     let settings = Content::json(json!({"topic": topic.name, "max_attempts": 3}).to_string());
     http.send("PATCH", &url("configured"), settings).await.unwrap().expect(200);
-    let take = json!({"topic": topic.name, "group_id": "unconfigured", "wait_ms": 10_000});
+    let take = json!({"topic": topic.name, "group_id": "unconfigured", "timeout_ms": 10_000});
     let taken = http.post_json(&format!("{}/take", cluster.url(3)), &take).await.unwrap().expect(200);
     let done =
         json!({"topic": topic.name, "group_id": "unconfigured", "done": [taken["records"][0]["receipt"]]});
@@ -45,6 +45,7 @@ async fn an_abandoned_group_expires_and_work_queues_stay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn limited_partition_metrics_show_under_replicated_partitions_first() {
     let cluster = cluster_with("PUBSUB_METRICS_MAX_PARTITIONS", "2").await;
+
     Topic::create(&cluster, 1, "healthy", "rf=1&partitions=12").await;
     let replicated = Topic::create(&cluster, 1, "replicated", "rf=3").await;
     let await_shown = async |topics: [&str; 2]| {
@@ -61,5 +62,5 @@ async fn limited_partition_metrics_show_under_replicated_partitions_first() {
     };
     await_shown(["healthy", "healthy"]).await;
     cluster.kill9(3);
-    await_shown(["healthy", &replicated.name]).await;
+    await_shown(["__groups", &replicated.name]).await;
 }
