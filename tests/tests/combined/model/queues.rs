@@ -67,8 +67,11 @@ impl Run {
     ) -> Result<()> {
         let in_flight = self.topics[topic].queues[queue].in_flight();
         let Some(&position) = in_flight.get(pick % in_flight.len().max(1)) else { return Ok(()) };
-        // Whether a superseded record can be delivered again depends on when compaction runs.
-        let is_uncertain = self.topics[topic].record(position).removable && verdict != Verdict::Dead;
+        // Whether a superseded record can be delivered again depends on when compaction runs. So does whether it still blocks
+        // its successor: the coordinator may forget the key of a record that compaction removed.
+        let model = &self.topics[topic];
+        let is_uncertain = (model.record(position).removable || model.is_blocked(queue, position))
+            && verdict != Verdict::Dead;
         self.ack(topic, queue, position, if is_uncertain { Verdict::Done } else { verdict }).await?;
         self.retake_if_compacted(topic).await
     }

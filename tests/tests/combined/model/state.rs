@@ -138,12 +138,19 @@ impl Topic {
         positions
     }
 
+    /// Returns whether an older job with the same key is in flight.
+    pub(super) fn is_blocked(&self, queue: usize, position: Position) -> bool {
+        let in_flight = self.queues[queue].in_flight();
+        self.predecessors(queue, position).iter().any(|other| in_flight.contains(other))
+    }
+
     /// Returns whether a worker is certain to receive a job.
     pub(super) fn must_deliver(&self, queue: usize) -> bool {
         let in_flight = self.queues[queue].in_flight();
         self.unfinished(queue).into_iter().any(|position| {
-            let is_blocked = self.predecessors(queue, position).iter().any(|other| in_flight.contains(other));
-            !is_blocked && !in_flight.contains(&position) && !self.record(position).removable
+            !self.is_blocked(queue, position)
+                && !in_flight.contains(&position)
+                && !self.record(position).removable
         })
     }
 
