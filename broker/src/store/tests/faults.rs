@@ -282,29 +282,40 @@ fn stops(plan: &Plan, trace: &Trace, fault: usize) -> anyhow::Result<()> {
 
 #[tokio::test]
 async fn a_full_disk_is_waited_for_and_loses_nothing() {
+    // Each case also waits for space, so more threads than processors help.
+    const THREADS: usize = 8;
     for workload in Workload::ALL {
         let rig = Rig::new(workload).await;
         let calls = rig.run(&[]).events.iter().filter(|event| matches!(event, Event::Allocate(_))).count();
-        for (turn, call) in (0..calls).step_by(stride(17)).enumerate() {
-            let trace = rig.run(&[("FAULT_SPACE", call), ("FAULT_SPACE_CALLS", [2, 3, 5][turn % 3])]);
-            let is_fault = |event: &Event| matches!(event, Event::Allocate(false));
-            let Some(fault) = trace.events.iter().position(is_fault) else { continue };
-            // A start may be refused. A drain, which only tests request, does not postpone its work as the rewriter does.
-            let begun = trace.events.iter().filter(|event| is_note(event, "begun")).count();
-            let is_draining = begun > 0 && matches!(rig.plan.steps[begun - 1], Step::Drain(_));
-            let is_expected = |event: &Event| {
-                is_note(event, "closed")
-                    || is_note(event, "not opened")
-                    || (is_draining && is_note(event, "failed for now"))
-            };
-            let story = story(&trace, trace.events.len());
-            assert!(
-                trace.events.iter().any(is_expected),
-                "{workload:?}, call {call}: the store failed\n{story}"
-            );
-            rig.assert_recovers_after(&trace, fault, turn).await;
-        }
+        eprintln!("{workload:?}: {calls} allocations");
+        let cases = (0..calls).step_by(stride(17)).enumerate();
+        std::thread::scope(|scope| {
+            for thread in 0..THREADS {
+                let (rig, cases) = (&rig, cases.clone().skip(thread).step_by(THREADS));
+                scope.spawn(move || {
+                    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+                    cases.for_each(|(turn, call)| runtime.block_on(disk_fills(rig, call, turn)));
+                });
+            }
+        });
     }
+}
+
+async fn disk_fills(rig: &Rig, call: usize, turn: usize) {
+    let trace = rig.run(&[("FAULT_SPACE", call), ("FAULT_SPACE_CALLS", [2, 3, 5][turn % 3])]);
+    let is_fault = |event: &Event| matches!(event, Event::Allocate(false));
+    let Some(fault) = trace.events.iter().position(is_fault) else { return };
+    // A start may be refused. A drain, which only tests request, does not postpone its work as the rewriter does.
+    let begun = trace.events.iter().filter(|event| is_note(event, "begun")).count();
+    let is_draining = begun > 0 && matches!(rig.plan.steps[begun - 1], Step::Drain(_));
+    let is_expected = |event: &Event| {
+        is_note(event, "closed")
+            || is_note(event, "not opened")
+            || (is_draining && is_note(event, "failed for now"))
+    };
+    let (workload, story) = (rig.workload, story(&trace, trace.events.len()));
+    assert!(trace.events.iter().any(is_expected), "{workload:?}, call {call}: the store failed\n{story}");
+    rig.assert_recovers_after(&trace, fault, turn).await;
 }
 
 /// Shows that the other tests would notice a missing sync, and that `kill -9` would not.
