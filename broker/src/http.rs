@@ -8,6 +8,7 @@ mod openapi;
 mod ops;
 mod publish;
 mod read;
+mod routes;
 mod serve;
 mod ui;
 mod work;
@@ -23,7 +24,7 @@ use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get, post, put};
+use axum::routing::get;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -135,8 +136,8 @@ fn published_to(request: &Request) -> Option<String> {
 pub(crate) fn api(service: Service, origins: Origins) -> Api {
     let (cluster, access) = (service.cluster_id(), service.access().clone());
     let app = App::new(service);
-    let routes =
-        Router::new().merge(ui::routes()).merge(routes()).nest("/v1", routes()).with_state(app.clone());
+    let routes = Router::from(routes::all());
+    let routes = ui::routes().merge(routes.clone()).nest("/v1", routes).with_state(app.clone());
     let stamp = Stamp::new(app.id, cluster, app.requests.clone(), Some(access), app.memory.clone());
     // With named origins, each answer tells browsers of them.
     let publishing = origins.named.is_empty().then(|| (app.clone(), stamp.clone()));
@@ -151,71 +152,6 @@ fn probes() -> Router<App> {
         .route("/metrics", get(ops::metrics))
         .route("/livez", get(ops::livez))
         .route("/readyz", get(ops::readyz))
-}
-
-fn routes() -> Router<App> {
-    Router::new()
-        .route("/topics/{topic}/publish", post(publish::publish))
-        .route("/topics/{topic}/records", get(read::records::records))
-        .route("/topics/{topic}/stream", get(read::stream::stream))
-        .route("/poll", get(read::poll::poll))
-        .route("/subscribe", post(groups::subscribe))
-        .route("/unsubscribe", post(groups::unsubscribe))
-        .route("/commit", post(groups::commit))
-        .route("/groups", get(groups::list))
-        .route("/take", post(work::take))
-        .route("/ack", post(work::ack))
-        .route(
-            "/groups/{group}",
-            get(groups::describe).delete(groups::remove).patch(work::settings::configure),
-        )
-        .route("/groups/{group}/reset", post(groups::reset::reset))
-        .route("/replicas/{topic}", get(admin::describe::replicas))
-        .route("/metadata", get(admin::describe::metadata))
-        .route("/admin/leader", get(admin::describe::controller))
-        .route("/admin/isr", get(admin::describe::isr))
-        .route("/admin/brokers", get(admin::describe::brokers))
-        .route("/admin/brokers/{broker}/load", get(admin::overview::load))
-        .route("/admin/overview", get(admin::overview::overview))
-        .route("/admin/events", get(admin::events::events))
-        .route("/admin/topics", get(admin::describe::topics).post(admin::create::create))
-        .route("/admin/topics:batch", post(admin::batch::create_many))
-        .route(
-            "/admin/topics/{name}",
-            get(admin::describe::topic).patch(admin::alter).delete(admin::remove::remove),
-        )
-        .route("/admin/topics/{name}/replicas", post(admin::replicas::add_replica))
-        .route(
-            "/admin/topics/{name}/replicas/{broker}",
-            delete(admin::replicas::remove_replica).post(admin::replicas::add_replica_on),
-        )
-        .route(
-            "/admin/topics/{name}/reassign",
-            post(admin::replicas::reassign).delete(admin::replicas::cancel),
-        )
-        .route("/admin/topics/{name}/elect", post(admin::brokers::elect))
-        .route(
-            "/admin/brokers/{broker}/recover",
-            get(admin::found_anew::recovery_state).post(admin::found_anew::recover),
-        )
-        .route(
-            "/admin/brokers/{broker}/found-anew",
-            get(admin::found_anew::remains).post(admin::found_anew::found_anew),
-        )
-        .route(
-            "/admin/brokers/{broker}/drain",
-            post(admin::brokers::drain).delete(admin::brokers::cancel_drain),
-        )
-        .route("/admin/grants", get(admin::grants::list))
-        .route("/admin/grants/{name}", put(admin::grants::put).delete(admin::grants::remove))
-        .route("/admin/account-keys", put(admin::grants::put_account_keys))
-        .route("/session", get(access::session::session).post(access::session::begin))
-        .merge(backup::routes())
-        .route("/stats", get(ops::stats))
-        .merge(probes())
-        .route("/healthz/cluster", get(ops::cluster_health))
-        .route("/openapi.json", get(openapi::document))
-        .route("/docs", get(openapi::page))
 }
 
 /// Puts around routes what every answer has: who answered and to which request, and a problem instead of nothing.
@@ -380,6 +316,7 @@ fn is_request_id(id: &HeaderValue) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use axum::routing::post;
     use http::StatusCode;
     use http_body_util::BodyExt;
     use pubsub_core::wire::client::FORWARDED_HEADER;

@@ -12,10 +12,9 @@ pub(crate) use topic::coordinator;
 use crate::cluster::control::ControlHandle;
 use crate::peer::link::{LinkError, Links};
 use bytes::Bytes;
-use pubsub_core::group::coordinator::{Groups, Places, partition_of};
-use pubsub_core::group::work::{Burial, Found, Hopeless, Look};
+use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
-use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset};
+use pubsub_core::ids::{BrokerId, LeaderEpoch};
 use pubsub_core::wire::link::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,42 +32,12 @@ const LAST_WORD: Duration = Duration::from_millis(150);
 const ONE_TRY: Duration = Duration::from_secs(6);
 
 enum ToGroups {
-    Request {
-        partition: u32,
-        request: GroupRequest,
-        reply: oneshot::Sender<Answer>,
-    },
-    Loaded {
-        partition: u32,
-        leader_epoch: LeaderEpoch,
-        groups: Box<Groups>,
-    },
-    LoadFailed {
-        partition: u32,
-        leader_epoch: LeaderEpoch,
-    },
-    Places {
-        reply: oneshot::Sender<BTreeMap<u32, Places>>,
-    },
-    Settled {
-        partition: u32,
-        leader_epoch: LeaderEpoch,
-        sure: bool,
-        snapshot_at: Option<Offset>,
-        in_flight: Option<super::gate::InFlight>,
-    },
-    Looked {
-        partition: u32,
-        leader_epoch: LeaderEpoch,
-        look: Look,
-        found: Option<Found>,
-    },
-    Buried {
-        partition: u32,
-        leader_epoch: LeaderEpoch,
-        hopeless: Hopeless,
-        burial: Burial,
-    },
+    Request(u32, GroupRequest, oneshot::Sender<Answer>),
+    Places(oneshot::Sender<BTreeMap<u32, Places>>),
+    /// A partition was replayed in this term, or could not be.
+    Loaded(u32, LeaderEpoch, Option<Box<Groups>>),
+    /// An action of this term has ended. A handover waits until its outcome is handled.
+    Finished(u32, LeaderEpoch, Box<Input>, Option<super::gate::InFlight>),
 }
 
 /// A way to ask the coordinator of a group, here or elsewhere.
@@ -103,7 +72,7 @@ impl GroupsHandle {
     pub(crate) async fn places(&self) -> BTreeMap<u32, Places> {
         let (reply, places) = oneshot::channel();
         // A task that ended coordinates nothing.
-        let _ = self.inbox.send(ToGroups::Places { reply }).await;
+        let _ = self.inbox.send(ToGroups::Places(reply)).await;
         places.await.unwrap_or_default()
     }
 
@@ -114,13 +83,8 @@ impl GroupsHandle {
     }
 
     async fn list_here(&self) -> Answer {
-        let mut names = BTreeSet::new();
-        for partition in self.coordinated() {
-            if let GroupReply::Listed { groups } = self.ask_here(partition, GroupRequest::List).await? {
-                names.extend(groups);
-            }
-        }
-        Ok(GroupReply::Listed { groups: names.into_iter().collect() })
+        listed(self.coordinated().into_iter().map(|partition| self.ask_here(partition, GroupRequest::List)))
+            .await
     }
 
     async fn list(&self) -> Answer {
@@ -129,26 +93,20 @@ impl GroupsHandle {
         // A list without the groups of a partition that nobody leads would say that they are gone.
         let leaders: Option<BTreeSet<BrokerId>> =
             topic.partitions.iter().map(|partition| partition.leader).collect();
-        let leaders = leaders.ok_or(GroupError::Unavailable)?;
-        let mut names = BTreeSet::new();
-        for leader in leaders {
-            let answer = if leader == self.me {
-                self.list_here().await
-            } else {
-                self.remote(leader, &GroupRequest::List).await
-            };
-            if let GroupReply::Listed { groups } = answer? {
-                names.extend(groups);
-            }
-        }
-        Ok(GroupReply::Listed { groups: names.into_iter().collect() })
+        let list = async |leader| match leader == self.me {
+            true => self.list_here().await,
+            false => self.remote(leader, &GroupRequest::List).await,
+        };
+        listed(leaders.ok_or(GroupError::Unavailable)?.into_iter().map(list)).await
     }
 
     async fn ask_here(&self, partition: u32, request: GroupRequest) -> Answer {
         let lost = unanswered(&request);
         let (reply, answer) = oneshot::channel();
-        let item = ToGroups::Request { partition, request, reply };
-        self.inbox.send(item).await.map_err(|_| GroupError::Unavailable)?;
+        self.inbox
+            .send(ToGroups::Request(partition, request, reply))
+            .await
+            .map_err(|_| GroupError::Unavailable)?;
         // The task says so when it does nothing; silence means that it ended with the request under way.
         answer.await.unwrap_or(Err(lost))
     }
@@ -183,6 +141,17 @@ impl GroupsHandle {
             Err(LinkError::NoAnswer) => Err(unanswered(request)),
         }
     }
+}
+
+/// Merges the lists of several coordinators.
+async fn listed(lists: impl Iterator<Item = impl Future<Output = Answer>>) -> Answer {
+    let mut names = BTreeSet::new();
+    for list in futures::future::try_join_all(lists).await? {
+        if let GroupReply::Listed { groups } = list {
+            names.extend(groups);
+        }
+    }
+    Ok(GroupReply::Listed { groups: names.into_iter().collect() })
 }
 
 /// Returns what is known of a request whose response was lost.

@@ -174,21 +174,13 @@ impl ReplicasHandle {
 
     /// Has a log that is led in this term start at `to`, or where the committed records end if that is before.
     pub(crate) async fn trim(&self, partition: TopicPartition, leader_epoch: LeaderEpoch, to: Offset) {
-        let input = Box::new(Input::Trim { partition, leader_epoch, to });
-        // The task ends only with the process.
-        let _ = self.inbox.send(ToReplicas::Input(input)).await;
+        self.send(Input::Trim { partition, leader_epoch, to }).await;
     }
 
-    /// Tells the machine whether the volume takes writes.
-    pub(crate) async fn storage(&self, healthy: bool) {
+    /// Gives the machine an input that has no response.
+    pub(crate) async fn send(&self, input: Input) {
         // The task ends only with the process.
-        let _ = self.inbox.send(ToReplicas::Input(Box::new(Input::Storage { healthy }))).await;
-    }
-
-    /// Tells the machine whether group state may still be written on a full volume.
-    pub(crate) async fn reserve(&self, available: bool) {
-        // The task ends only with the process.
-        let _ = self.inbox.send(ToReplicas::Input(Box::new(Input::Reserve { available }))).await;
+        let _ = self.inbox.send(ToReplicas::Input(Box::new(input))).await;
     }
 
     /// See [`crate::cluster::broker::Broker::view`].

@@ -97,16 +97,11 @@ pub(super) fn broker_in_path(text: &str) -> ServiceResult<BrokerId> {
 #[utoipa::path(
     patch, path = "/admin/topics/{name}", tag = "admin", request_body = AlterTopicRequest,
     params(
-        ("name" = String, Path, description = "The topic's name"),
-        ("owner_uid" = Option<String>, Query, description = "If set, the change is refused when the \
-            topic's `owner` has a different `uid`. The owner is whatever manages the topic, such as a \
-            Kubernetes resource. A topic without an owner passes this check"),
         ("take_ownership" = Option<bool>, Query, description = "Replace the current owner with the `owner` in the body"),
     ),
     responses(
         (status = 200, description = "The change is committed by a majority of the voting brokers, and has \
             reached this broker", body = TopicAltered),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: a required broker cannot accept replicas now; TOPIC_OWNED: the topic has another \
             owner; TOO_FEW_BROKERS", body = Problem),
     )

@@ -4,10 +4,9 @@ use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Segments, Whole};
 use crate::service::backup;
 use crate::service::error::ServiceResult;
+use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
-use axum::{Json, Router};
 use http::HeaderValue;
 use pubsub_core::backup::{
     CURSOR_MAX, DelayedImport, DelayedPage, LOG_START_HEADER, NEXT_OFFSET_HEADER, Progress, ProgressPage,
@@ -17,21 +16,10 @@ use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, HIGH_WATERMARK_HEADER, LOG_END
 use pubsub_core::wire::error::Problem;
 use serde_json::{Value, json};
 
-pub(super) fn routes() -> Router<App> {
-    Router::new()
-        .route("/topics/{topic}/export", get(export_records))
-        .route("/topics/{topic}/import", post(import_records))
-        .route("/topics/{topic}/import/progress", post(import_progress))
-        .route("/topics/{topic}/import/delayed", post(import_delayed))
-        .route("/export/progress", get(export_progress))
-        .route("/export/delayed", get(export_delayed))
-}
-
 /// Exports a partition's committed batches as they are stored, for a backup.
 #[utoipa::path(
     get, path = "/topics/{topic}/export", tag = "backup",
     params(
-        ("topic" = String, Path, description = "The topic's name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
         ("from" = Option<u64>, Query, minimum = 0, description = "Start with the batch that contains this offset; default 0"),
     ),
@@ -39,7 +27,6 @@ pub(super) fn routes() -> Router<App> {
         (status = 200, description = "Up to about 4 MiB of batches. To get the next page, pass the \
             `X-Pubsub-Next-Offset` response header as `from`",
          content((Vec<u8> = "application/vnd.pubsub.batch"))),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 422, description = "UNSUPPORTED: the topic is internal, or a broker still runs an older \
             release", body = Problem),
         (status = 500, description = "CORRUPT_RECORD", body = Problem),
@@ -73,7 +60,6 @@ pub(crate) async fn export_records(
 #[utoipa::path(
     post, path = "/topics/{topic}/import", tag = "backup",
     params(
-        ("topic" = String, Path, description = "The topic's name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Required if the topic has several partitions"),
         ("from" = Option<u64>, Query, minimum = 0, description = "The offset at which the partition's log \
             must end before this import; default 0"),
@@ -83,7 +69,6 @@ pub(crate) async fn export_records(
     responses(
         (status = 200, description = "The batches are committed. Pass the returned `log_end` as `from` in \
             the next request", body = Value),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 412, description = "UNEXPECTED_END", body = Problem),
         (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
             upgraded", body = Problem),
@@ -126,10 +111,8 @@ pub(crate) async fn export_progress(
 /// An import only moves the group or consumer forward, never back.
 #[utoipa::path(
     post, path = "/topics/{topic}/import/progress", tag = "backup", request_body = Progress,
-    params(("topic" = String, Path, description = "The topic's name")),
     responses(
         (status = 200, description = "Committed", body = Value),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 409, description = "GROUP_NOT_EMPTY", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE; UNSUPPORTED: the topic is internal, or the \
             cluster is not fully upgraded", body = Problem),
@@ -158,11 +141,9 @@ pub(crate) async fn export_delayed(State(app): State<App>, call: Whole) -> Servi
 /// Imports delayed records. Each record keeps its original delivery time.
 #[utoipa::path(
     post, path = "/topics/{topic}/import/delayed", tag = "backup", request_body = DelayedImport,
-    params(("topic" = String, Path, description = "The topic's name")),
     responses(
         (status = 200, description = "The records were imported, by this request or by an earlier \
             attempt", body = Value),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 409, description = "OUT_OF_ORDER", body = Problem),
         (status = 422, description = "UNSUPPORTED: the topic is internal, or the cluster is not fully \
             upgraded", body = Problem),

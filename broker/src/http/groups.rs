@@ -65,7 +65,6 @@ pub(crate) async fn list(State(app): State<App>, call: Call) -> ServiceResult<Js
 /// Describes a group: its members, committed offsets, lag, and partitions that have records but no consumer.
 #[utoipa::path(
     get, path = "/groups/{group}", tag = "groups",
-    params(("group" = String, Path, description = "The group's name")),
     responses((status = 200, description = "The group", body = GroupStatus), (status = 404, description = "GROUP_NOT_FOUND", body = Problem))
 )]
 pub(crate) async fn describe(
@@ -79,7 +78,6 @@ pub(crate) async fn describe(
 /// Deletes an inactive group and its committed offsets.
 #[utoipa::path(
     delete, path = "/groups/{group}", tag = "groups",
-    params(("group" = String, Path, description = "The group's name")),
     responses(
         (status = 200, description = "Deleted", body = GroupDeleted),
         (status = 404, description = "GROUP_NOT_FOUND", body = Problem),

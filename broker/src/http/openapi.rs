@@ -3,7 +3,6 @@
 mod answers;
 pub(crate) mod parameters;
 
-use answers::Answers;
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
@@ -21,74 +20,15 @@ use utoipa::OpenApi;
     ),
     servers((url = "/v1", description = "This broker, with the version prefix"), (url = "/", description = "This broker, without the \
         version prefix")),
-    paths(
-        crate::http::publish::publish,
-        crate::http::read::records::records,
-        crate::http::read::stream::stream,
-        crate::http::read::poll::poll,
-        crate::http::groups::subscribe,
-        crate::http::groups::unsubscribe,
-        crate::http::groups::commit,
-        crate::http::work::take,
-        crate::http::work::ack,
-        crate::http::work::settings::configure,
-        crate::http::groups::list,
-        crate::http::groups::describe,
-        crate::http::groups::remove,
-        crate::http::groups::reset::reset,
-        crate::http::backup::export_records,
-        crate::http::backup::import_records,
-        crate::http::backup::export_progress,
-        crate::http::backup::import_progress,
-        crate::http::backup::export_delayed,
-        crate::http::backup::import_delayed,
-        crate::http::admin::describe::replicas,
-        crate::http::admin::describe::metadata,
-        crate::http::admin::describe::controller,
-        crate::http::admin::describe::isr,
-        crate::http::admin::describe::brokers,
-        crate::http::admin::overview::overview,
-        crate::http::admin::overview::load,
-        crate::http::admin::describe::topics,
-        crate::http::admin::events::events,
-        crate::http::admin::describe::topic,
-        crate::http::admin::create::create,
-        crate::http::admin::batch::create_many,
-        crate::http::admin::alter,
-        crate::http::admin::remove::remove,
-        crate::http::admin::replicas::add_replica,
-        crate::http::admin::replicas::add_replica_on,
-        crate::http::admin::replicas::remove_replica,
-        crate::http::admin::replicas::reassign,
-        crate::http::admin::replicas::cancel,
-        crate::http::admin::brokers::drain,
-        crate::http::admin::brokers::cancel_drain,
-        crate::http::admin::found_anew::recovery_state,
-        crate::http::admin::found_anew::recover,
-        crate::http::admin::found_anew::remains,
-        crate::http::admin::grants::list,
-        crate::http::admin::grants::put,
-        crate::http::admin::grants::remove,
-        crate::http::admin::grants::put_account_keys,
-        crate::http::access::session::session,
-        crate::http::access::session::begin,
-        crate::http::admin::found_anew::found_anew,
-        crate::http::admin::brokers::elect,
-        crate::http::ops::stats,
-        crate::http::ops::metrics,
-        crate::http::ops::livez,
-        crate::http::ops::readyz,
-        crate::http::ops::cluster_health,
-        document,
-        page,
-    ),
-    components(schemas(PublishedMany, PublishedBatch)),
-    modifiers(&Answers)
+    components(schemas(PublishedMany, PublishedBatch))
 )]
 struct Api;
 
-static DOCUMENT: LazyLock<String> =
-    LazyLock::new(|| Api::openapi().to_pretty_json().expect("a document of strings and numbers"));
+static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
+    let mut document = Api::openapi().merge_from(super::routes::all().into_openapi());
+    answers::complete(&mut document);
+    document.to_pretty_json().expect("a document of strings and numbers")
+});
 
 /// What one operation takes.
 #[derive(Debug)]
@@ -170,26 +110,11 @@ mod tests {
     }
 
     #[test]
-    fn the_document_describes_every_route_of_the_router() {
+    fn the_document_names_its_version_and_contact() {
         let document: serde_json::Value = serde_json::from_str(&DOCUMENT).unwrap();
         assert!(document["openapi"].as_str().unwrap().starts_with("3.1"));
         assert_eq!(document["info"]["title"], "Pubsub broker");
         assert_eq!(document["info"]["contact"]["name"], "The Pubsub maintainers");
-        let source = include_str!("../http.rs");
-        let routes: Vec<_> =
-            source.lines().filter_map(|line| line.trim().strip_prefix(".route(\"")).collect();
-        assert!(routes.len() > 20);
-        for route in routes {
-            let (path, methods) = route.split_once('"').unwrap();
-            if methods.contains("panics") || methods.contains("takes") {
-                continue;
-            }
-            for method in ["get", "post", "patch", "delete"] {
-                let served = methods.contains(&format!("{method}("));
-                let described = document["paths"][path].get(method).is_some();
-                assert_eq!(served, described, "{method} {path}");
-            }
-        }
     }
 
     /// Regenerated with `UPDATE_GOLDEN=1`; the difference is what changes for clients.

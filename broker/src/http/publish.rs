@@ -39,7 +39,6 @@ use tokio::time::Instant;
 #[utoipa::path(
     post, path = "/topics/{topic}/publish", tag = "publish",
     params(
-        ("topic" = String, Path, description = "The topic's name"),
         ("acks" = Option<String>, Query, description = "Which replicas must store the records before the response: `all` in-sync replicas \
             (default), the `leader`, or `none`"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Target partition; default: by the key's hash, or round-robin \
@@ -69,7 +68,6 @@ use tokio::time::Instant;
         (status = 200, description = "Acknowledged", body = Published),
         (status = 202, description = "With `delay_ms`: the records are stored, and will be published after the delay", body = Delayed),
         (status = 403, description = "PRODUCER_FENCED", body = Problem),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 409, description = "OUT_OF_ORDER, DUPLICATE_SEQUENCE", body = Problem),
         (status = 412, description = "UNEXPECTED_END", body = Problem),
         (status = 413, description = "RECORD_TOO_LARGE, BODY_TOO_LARGE", body = Problem),

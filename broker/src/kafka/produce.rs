@@ -123,13 +123,10 @@ impl Conversation {
         let place = place.ok_or_else(|| unknown(name, index))?;
         let batch = self.checked(&topic, place, records).await?;
         let (producer, to) = (batch.producer(), (&topic, place));
-        let begun = match self.kafka.outside {
-            None => service.begin_append(&self.cx, to, batch, acks, timeout).await,
-            Some(_) => service
-                .append_once(&self.cx, to, batch, acks, timeout)
-                .map(|append| self.append_in_line(place, producer, append)),
-        };
-        begun.map_err(|error| failed(&error))
+        let forward = self.kafka.outside.is_some();
+        let begun = service.begin_append(&self.cx, to, batch, acks, timeout, forward).await;
+        let append = begun.map_err(|error| failed(&error))?;
+        Ok(if forward { self.append_in_line(place, producer, append) } else { append })
     }
 
     async fn checked(

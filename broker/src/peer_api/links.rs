@@ -139,17 +139,11 @@ impl Accepted {
 
     /// Does what a frame asks for, unless it is `refused` for what is at work already.
     async fn answer(&self, Frame { number, kind, body }: Frame, refused: bool) -> anyhow::Result<Answer> {
-        let length = body.len();
+        let (length, broker) = (body.len(), self.service.cluster_layer());
         let answer = match kind {
             Kind::Ping => Vec::new(),
             Kind::Replicate => {
-                let reply = self
-                    .service
-                    .cluster_layer()
-                    .inner
-                    .replicas
-                    .replicate(self.from, replicate::decode(body)?)
-                    .await;
+                let reply = broker.inner.replicas.replicate(self.from, replicate::decode(body)?).await;
                 serde_json::to_vec(&reply.context("this broker is stopping")?)?
             }
             Kind::Append if self.ending.closing.is_cancelled() => {
@@ -158,30 +152,27 @@ impl Accepted {
             Kind::Append if refused => serde_json::to_vec(&Err::<Appended, _>(AppendError::Overloaded))?,
             Kind::Append => {
                 let _at_work = self.ending.at_work.token();
-                serde_json::to_vec(&append(self.service.cluster_layer(), AppendRequest::decode(body)?).await)?
+                serde_json::to_vec(&append(broker, AppendRequest::decode(body)?).await)?
             }
             Kind::Group if refused => serde_json::to_vec(&Err::<GroupReply, _>(GroupError::Unavailable))?,
             Kind::Group => {
                 let _at_work = self.ending.at_work.token();
                 let request: GroupRequest = serde_json::from_slice(&body)?;
-                serde_json::to_vec(&self.service.cluster_layer().inner.groups.here(request).await)?
+                serde_json::to_vec(&broker.inner.groups.here(request).await)?
             }
             Kind::Ends => {
                 let partitions: Vec<TopicPartition> = serde_json::from_slice(&body)?;
-                serde_json::to_vec(&self.service.cluster_layer().inner.ends.led_here(&partitions))?
+                serde_json::to_vec(&broker.inner.ends.led_here(&partitions))?
             }
             Kind::Look if refused => serde_json::to_vec(&None::<Found>)?,
             Kind::Look => {
-                let (look, inner) = (serde_json::from_slice(&body)?, &self.service.cluster_layer().inner);
-                serde_json::to_vec(
-                    &found_here(&inner.replicas, &inner.store, self.service.cluster_layer().image(), &look)
-                        .await,
-                )?
+                let (look, inner) = (serde_json::from_slice(&body)?, &broker.inner);
+                serde_json::to_vec(&found_here(&inner.replicas, &inner.store, broker.image(), &look).await)?
             }
             Kind::Delayed if refused => serde_json::to_vec(&None::<usize>)?,
             Kind::Delayed => {
                 let (led, topic) = serde_json::from_slice(&body)?;
-                serde_json::to_vec(&self.service.cluster_layer().inner.delayed.waiting_for(led, topic).await)?
+                serde_json::to_vec(&broker.inner.delayed.waiting_for(led, topic).await)?
             }
             // Whoever can't read the answer looks for the leader again.
             Kind::Kafka if refused => Vec::new(),

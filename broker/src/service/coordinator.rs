@@ -5,7 +5,8 @@ use crate::service::context::Context;
 use crate::service::error::{
     ServiceError, ServiceResult, consumer_required, group as group_error, unavailable,
 };
-use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Reader};
+use crate::service::topics::Topic;
+use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Held, Reader};
 use pubsub_core::ids::{ConsumerId, GroupId};
 use pubsub_core::limits::{INSTANCE_BYTES_MAX, PUBLISH_TIMEOUT_MS_DEFAULT};
 use pubsub_core::wire::error::ErrorCode;
@@ -22,6 +23,27 @@ pub(crate) fn reader(group: Option<GroupId>, consumer: Option<&ConsumerId>) -> S
         (Some(group), Some(_)) => Ok(Reader::Group(group)),
         (None, Some(consumer)) => Ok(Reader::Consumer(consumer.clone())),
         (None, None) => Ok(Reader::Anonymous),
+    }
+}
+
+/// Who polls, streams or subscribes.
+pub(crate) struct Identity {
+    pub(crate) reader: Reader,
+    pub(crate) consumer: Option<ConsumerId>,
+    /// Which of the consumers of that name, if it says so.
+    pub(crate) instance: Option<String>,
+    /// The last epoch that it received, if it was a member before.
+    pub(crate) member_epoch: Option<u64>,
+}
+
+impl Identity {
+    /// Returns the request that takes or renews its membership. `held` replaces what it says of itself.
+    pub(super) fn join(&self, topic: &Topic, standby: bool, anew: bool, held: Option<Held>) -> GroupRequest {
+        let (reader, consumer, instance) =
+            (self.reader.clone(), self.consumer.clone(), self.instance.clone());
+        let held = held.or(self.member_epoch.map(|member_epoch| Held { member_epoch, owned: None }));
+        let (topic, partitions, session_ms) = (topic.id, topic.partitions(), None);
+        GroupRequest::Join { reader, consumer, topic, partitions, standby, held, anew, instance, session_ms }
     }
 }
 

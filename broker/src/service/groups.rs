@@ -4,7 +4,7 @@ pub(crate) mod reset;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{instance, patience, reader, unexpected_reply};
+use crate::service::coordinator::{Identity, instance, patience, reader, unexpected_reply};
 use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::topics::Topic;
@@ -30,17 +30,10 @@ pub(crate) async fn subscribe(
     cx.may_consume(&request.topic, request.group_id.as_ref())?;
     let reader = reader(request.group_id, request.consumer_id.as_ref())?;
     let topic = service.topic(cx, &request.topic).await?;
-    let join = GroupRequest::Join {
-        reader,
-        consumer: request.consumer_id,
-        topic: topic.id,
-        partitions: topic.partitions(),
-        standby: request.standby,
-        held: request.member_epoch.map(|member_epoch| Held { member_epoch, owned: request.owned }),
-        anew: instance.is_some() && request.member_epoch.is_none(),
-        instance,
-        session_ms: None,
-    };
+    let anew = instance.is_some() && request.member_epoch.is_none();
+    let held = request.member_epoch.map(|member_epoch| Held { member_epoch, owned: request.owned });
+    let who = Identity { reader, consumer: request.consumer_id, instance, member_epoch: None };
+    let join = who.join(&topic, request.standby, anew, held);
     let GroupReply::Joined { member_epoch, partitions, positioned, session_timeout_ms, .. } =
         service.group(join, patience()).await?
     else {

@@ -75,26 +75,12 @@ impl Service {
     ///
     /// # Errors
     /// 503 if none says, after a moment of trying; 404 if the topic is gone.
-    pub(super) async fn find_offset(
-        &self,
-        topic: &Topic,
-        partition: u32,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        self.resolve(topic, partition, start, true).await
+    pub(super) async fn find_offset(&self, topic: &Topic, at: u32, start: Start) -> ServiceResult<Offset> {
+        self.resolve(topic, at, start, true).await
     }
 
-    /// As [`Service::find_offset`], but prefers this broker's replica to the leader.
-    pub(crate) async fn nearest_offset(
-        &self,
-        topic: &Topic,
-        partition: u32,
-        start: Start,
-    ) -> ServiceResult<Offset> {
-        self.resolve(topic, partition, start, false).await
-    }
-
-    async fn resolve(
+    /// As [`Service::find_offset`]; without `by_leader` it prefers this broker's replica.
+    pub(crate) async fn resolve(
         &self,
         topic: &Topic,
         partition: u32,

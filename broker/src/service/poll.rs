@@ -2,14 +2,14 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::unexpected_reply;
+use crate::service::coordinator::{Identity, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
 use crate::service::fetch::rotation::Filled;
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
 use crate::service::groups::behind;
 use crate::service::topics::Topic;
-use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
-use pubsub_core::ids::{BrokerId, ConsumerId, Offset, TopicPartition};
+use pubsub_core::group::{GroupError, GroupReply, Reader};
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::limits::GROUP_SESSION_MS;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -53,10 +53,7 @@ impl From {
 pub(crate) struct PollOptions {
     pub(crate) topic: String,
     pub(crate) partition: Option<u32>,
-    pub(crate) reader: Reader,
-    pub(crate) consumer: Option<ConsumerId>,
-    pub(crate) instance: Option<String>,
-    pub(crate) member_epoch: Option<u64>,
+    pub(crate) who: Identity,
     pub(crate) from: From,
     pub(crate) records_max: u32,
     pub(crate) bytes_max: usize,
@@ -70,7 +67,7 @@ pub(crate) async fn run(
     cx: &Context,
     wanted: &PollOptions,
 ) -> ServiceResult<(Topic, Filled)> {
-    cx.may_consume(&wanted.topic, wanted.reader.group())?;
+    cx.may_consume(&wanted.topic, wanted.who.reader.group())?;
     let topic = service.topic(cx, &wanted.topic).await?;
     if let Some(partition) = wanted.partition {
         topic.partition(partition)?;
@@ -83,10 +80,10 @@ pub(crate) async fn run(
         return Err(ServiceError::field("value_error", &["query", "from_offset"], msg));
     }
     let reading = Reading {
-        group: wanted.reader.group(),
+        group: wanted.who.reader.group(),
         prefer: wanted.prefer,
         newest: wanted.prefer.is_none(),
-        sticky: sticky(&wanted.reader, wanted.consumer.as_ref()),
+        sticky: sticky(&wanted.who.reader, wanted.who.consumer.as_ref()),
         records_max: wanted.records_max,
         bytes_max: wanted.bytes_max,
         ..Reading::of(service, &topic, cx)
@@ -106,7 +103,7 @@ struct Poll<'a> {
 impl Poll<'_> {
     async fn run(&self) -> ServiceResult<Filled> {
         let deadline = Instant::now() + self.wanted.timeout;
-        let group = matches!(self.wanted.reader, Reader::Group(_));
+        let group = matches!(self.wanted.who.reader, Reader::Group(_));
         loop {
             // A standby reads nothing, but must not stay in a group that it may no longer use.
             self.reading.cx.may_consume(self.topic.name.as_str(), self.reading.group)?;
@@ -142,19 +139,9 @@ impl Poll<'_> {
 
     /// Returns where the reader stands, and takes or renews a group's membership on the way.
     async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
-        let join = GroupRequest::Join {
-            reader: self.wanted.reader.clone(),
-            consumer: self.wanted.consumer.clone(),
-            topic: self.topic.id,
-            partitions: self.topic.partitions(),
-            standby: false,
-            held: self.wanted.member_epoch.map(|member_epoch| Held { member_epoch, owned: None }),
-            anew: false,
-            instance: self.wanted.instance.clone(),
-            session_ms: None,
-        };
+        let join = self.wanted.who.join(self.topic, false, false, None);
         let patience = deadline.max(Instant::now() + COORDINATOR_WAIT);
-        let given = self.wanted.from.all.is_some() && !matches!(self.wanted.reader, Reader::Group(_));
+        let given = self.wanted.from.all.is_some() && !matches!(self.wanted.who.reader, Reader::Group(_));
         let reply = if given {
             // Its position is only shown: without a coordinator it can be read all the same.
             match self.service.broker.group(join, Instant::now() + POSITION_WAIT).await {

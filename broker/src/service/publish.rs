@@ -85,23 +85,16 @@ impl Append<'_> {
         loop {
             let image = self.service.image().await?;
             let leader = image.partition(tp).and_then(|entry| entry.leader);
-            let refused = match leader {
-                None => append_error(&AppendError::NotLeader { leader: None }, partition),
-                Some(leader) if leader == self.service.id => {
-                    match self.append_here(tp, batch.clone()).await {
-                        Ok(appended) => return Ok(appended),
-                        Err(refused) => refused,
-                    }
-                }
+            let outcome = match leader {
+                None => Err(append_error(&AppendError::NotLeader { leader: None }, partition)),
+                Some(leader) if leader == self.service.id => self.append_here(tp, batch.clone()).await,
                 Some(leader) if self.cx.is_forwarded() => {
                     let refused = append_error(&AppendError::NotLeader { leader: Some(leader) }, partition);
-                    refused.leader(Some(leader), self.service.api_base(leader))
+                    Err(refused.leader(Some(leader), self.service.api_base(leader)))
                 }
-                Some(leader) => match Box::pin(self.append_there(leader, tp, &batch)).await {
-                    Ok(appended) => return Ok(appended),
-                    Err(refused) => refused,
-                },
+                Some(leader) => Box::pin(self.append_there(leader, tp, &batch)).await,
             };
+            let Err(refused) = outcome else { return outcome };
             // What one try may have stored, the refusal of a later one does not undo.
             let code = refused.code();
             let unsure = refused.0.ambiguous == Some(true);
@@ -147,34 +140,19 @@ impl Append<'_> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         // The leader gives up a little earlier, so that its own, more exact answer still arrives.
         let theirs = left.saturating_sub((left / 10).min(Duration::from_millis(100)));
-        let theirs = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
+        let timeout_ms = u32::try_from(theirs.as_millis()).unwrap_or(u32::MAX).max(1);
+        let Self { acks, expected_offset, .. } = *self;
+        let request =
+            AppendRequest { partition: tp, acks, expected_offset, timeout_ms, batch: batch.clone() };
         tokio::select! {
             biased;
-            answer = self.ask(leader, tp, batch, (left, theirs)) => answer,
+            answer = self.service.broker.append_at(leader, request, left) => {
+                answer.map_err(|error| unanswered_write(leader, error))?.map_err(|error| append_error(&error, tp.partition))
+            }
             () = self.replaced(tp, leader) => {
                 let detail = format!("broker {leader} was replaced as leader before it responded; the records may or may not be stored");
                 Err(ServiceError::new(ErrorCode::OutcomeUnknown, detail).partition(tp.partition))
             }
-        }
-    }
-
-    async fn ask(
-        &self,
-        leader: BrokerId,
-        tp: TopicPartition,
-        batch: &Batch,
-        (left, theirs): (Duration, u32),
-    ) -> ServiceResult<Appended> {
-        let request = AppendRequest {
-            partition: tp,
-            acks: self.acks,
-            expected_offset: self.expected_offset,
-            timeout_ms: theirs,
-            batch: batch.clone(),
-        };
-        match self.service.broker.append_at(leader, request, left).await {
-            Ok(appended) => appended.map_err(|error| append_error(&error, tp.partition)),
-            Err(error) => Err(unanswered_write(leader, error)),
         }
     }
 
@@ -259,7 +237,7 @@ fn worth_retrying(refused: &ServiceError, idempotent: bool) -> bool {
 /// Single attempts, for clients that retry by themselves. They get the leader's own error.
 impl Service {
     /// Appends to a partition that is led here. Returns once the records are in their place behind those before: what it returns
-    /// waits for the acknowledgement.
+    /// waits for the acknowledgement. With `forward`, it appends at the leader, wherever that is, and sends nothing before it is polled.
     ///
     /// # Errors
     /// 401 or 403.
@@ -270,24 +248,12 @@ impl Service {
         batch: Batch,
         acks: Acks,
         timeout: Duration,
+        forward: bool,
     ) -> ServiceResult<Appending> {
         cx.may_publish(topic.name.as_str())?;
-        Ok(self.broker.begin_append(at, batch, acks, OnlyIf::default(), timeout).await.boxed())
-    }
-
-    /// Returns what appends at the leader, wherever it is. Nothing is sent before it is polled.
-    ///
-    /// # Errors
-    /// 401 or 403.
-    pub(crate) fn append_once(
-        &self,
-        cx: &Context,
-        (topic, at): (&Topic, TopicPartition),
-        batch: Batch,
-        acks: Acks,
-        timeout: Duration,
-    ) -> ServiceResult<Appending> {
-        cx.may_publish(topic.name.as_str())?;
+        if !forward {
+            return Ok(self.broker.begin_append(at, batch, acks, OnlyIf::default(), timeout).await.boxed());
+        }
         let service = self.clone();
         Ok(Box::pin(async move {
             let Some(leader) = service.leader(at).filter(|leader| *leader != service.id) else {

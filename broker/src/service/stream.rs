@@ -4,6 +4,7 @@ mod member;
 
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::coordinator::Identity;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::fetch::rotation::Filled;
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond, sticky};
@@ -13,7 +14,7 @@ use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::group::Reader;
 use pubsub_core::group::stream::{Commits, EventId, Rebalanced, Stream};
-use pubsub_core::ids::{ConsumerId, Offset, TopicPartition};
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::{GROUP_SESSION_MS, PUBLISH_TIMEOUT_MS_DEFAULT};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::ErrorCode;
@@ -35,12 +36,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// What is to be followed.
 pub(crate) struct StreamOptions {
-    pub(crate) reader: Reader,
-    pub(crate) consumer: Option<ConsumerId>,
-    /// Which of the consumers of that name, if it says so.
-    pub(crate) instance: Option<String>,
-    /// What it was told last, if it was a member before.
-    pub(crate) member_epoch: Option<u64>,
+    pub(crate) who: Identity,
     /// The only partition; without it those that the reader may read.
     pub(crate) only: Option<u32>,
     pub(crate) start: Start,
@@ -88,7 +84,7 @@ impl Follower {
         mut wanted: StreamOptions,
         cx: Context,
     ) -> ServiceResult<(Self, Rebalanced)> {
-        cx.may_consume(topic.name.as_str(), wanted.reader.group())?;
+        cx.may_consume(topic.name.as_str(), wanted.who.reader.group())?;
         if let (Start::Offset(offset), Commits::Never, None) = (wanted.start, wanted.commits, &wanted.resumed)
         {
             let partition = wanted.only.unwrap_or_default();
@@ -107,7 +103,7 @@ impl Follower {
         let mut resumed = id.map(|id| id.places_in(topic.id, topic.partitions())).unwrap_or_default();
         resumed.retain(|partition, _| wanted.only.is_none_or(|only| only == *partition));
         // Who reads all partitions has had an event id of each that there was.
-        let alone = !matches!(wanted.reader, Reader::Group(_)) && wanted.only.is_none();
+        let alone = !matches!(wanted.who.reader, Reader::Group(_)) && wanted.only.is_none();
         let known = resumed.last_key_value().filter(|_| alone).map(|(highest, _)| highest.saturating_add(1));
         let partitions = counted.or(known).unwrap_or(topic.partitions());
         let stream = Stream::new(topic.id, partitions, wanted.commits, resumed);
@@ -130,7 +126,7 @@ impl Follower {
     }
 
     pub(crate) fn is_member(&self) -> bool {
-        matches!(self.wanted.reader, Reader::Group(_))
+        matches!(self.wanted.who.reader, Reader::Group(_))
     }
 
     /// Returns the next event; `None` when the broker stops.
@@ -141,7 +137,7 @@ impl Follower {
         if self.service.is_stopping() {
             return Ok(None);
         }
-        self.cx.may_consume(self.topic.name.as_str(), self.wanted.reader.group())?;
+        self.cx.may_consume(self.topic.name.as_str(), self.wanted.who.reader.group())?;
         if Instant::now() >= self.renew_at || self.stream.is_giving_up() {
             let kept = self.commit().await?;
             self.note(kept);
@@ -237,8 +233,8 @@ impl Follower {
             return Ok(Filled::default());
         }
         let reading = Reading {
-            group: self.wanted.reader.group(),
-            sticky: sticky(&self.wanted.reader, self.wanted.consumer.as_ref()),
+            group: self.wanted.who.reader.group(),
+            sticky: sticky(&self.wanted.who.reader, self.wanted.who.consumer.as_ref()),
             records_max: self.wanted.limits.0,
             bytes_max: self.wanted.limits.1,
             ..Reading::of(&self.service, &self.topic, &self.cx)

@@ -5,6 +5,7 @@ use crate::cluster::control::ToControl;
 use crate::metrics::KeyLabel;
 use anyhow::Context;
 use pubsub_core::control::Input;
+use pubsub_core::partition;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -82,7 +83,7 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
                     "the disk reserve is exhausted: this broker has also stopped storing group state"
                 );
             }
-            broker.inner.replicas.reserve(reserve).await;
+            broker.inner.replicas.send(partition::Input::Reserve { available: reserve }).await;
         }
         let now_healthy = !broker.inner.store.storage_full();
         if now_healthy != healthy {
@@ -101,7 +102,7 @@ pub(crate) async fn watch_space(broker: Broker, cancel: CancellationToken) -> an
             continue;
         }
         told = Some(Instant::now());
-        broker.inner.replicas.storage(healthy).await;
+        broker.inner.replicas.send(partition::Input::Storage { healthy }).await;
         // The control task ends only with the process.
         let _ = broker.inner.control.inbox.send(ToControl::Input(Input::Storage { healthy })).await;
     }

@@ -142,13 +142,17 @@ impl GroupsTask {
     }
 
     fn tick(&mut self) {
-        let timed = self.coordinated.iter().filter_map(|(no, held)| match held {
-            Coordinated::Ready { groups, .. } => groups.is_timed().then_some(*no),
-            Coordinated::Loading { .. } => None,
-        });
+        let timed = self.ready().filter(|(_, groups)| groups.is_timed()).map(|(partition, _)| partition);
         for partition in timed.collect::<Vec<_>>() {
             self.step(partition, Input::Tick);
         }
+    }
+
+    fn ready(&self) -> impl Iterator<Item = (u32, &Groups)> {
+        self.coordinated.iter().filter_map(|(partition, held)| match held {
+            Coordinated::Ready { groups, .. } => Some((*partition, &**groups)),
+            Coordinated::Loading { .. } => None,
+        })
     }
 
     fn now(&self) -> Mono {
@@ -174,13 +178,11 @@ impl GroupsTask {
             let at = TopicPartition { topic, partition };
             let load = load(self.replicas.clone(), self.store.clone(), at, leader_epoch);
             let load = self.spawn(async move {
-                match load.await {
-                    Some(groups) => ToGroups::Loaded { partition, leader_epoch, groups: Box::new(groups) },
-                    None => {
-                        tokio::time::sleep(LOAD_AGAIN).await;
-                        ToGroups::LoadFailed { partition, leader_epoch }
-                    }
+                let groups = load.await.map(Box::new);
+                if groups.is_none() {
+                    tokio::time::sleep(LOAD_AGAIN).await;
                 }
+                ToGroups::Loaded(partition, leader_epoch, groups)
             });
             let load = AbortOnDropHandle::new(load);
             let loading = Coordinated::Loading { leader_epoch, waiting: vec![], _load: load };
@@ -190,7 +192,7 @@ impl GroupsTask {
 
     fn take(&mut self, item: ToGroups) {
         match item {
-            ToGroups::Request { partition, request, reply } => match self.coordinated.get_mut(&partition) {
+            ToGroups::Request(partition, request, reply) => match self.coordinated.get_mut(&partition) {
                 None => refuse(reply),
                 Some(Coordinated::Loading { waiting, .. }) => {
                     if waiting.len() >= WAITING_MAX {
@@ -204,37 +206,25 @@ impl GroupsTask {
                 }
                 Some(Coordinated::Ready { .. }) => self.request(partition, request, reply),
             },
-            ToGroups::Loaded { partition, leader_epoch, groups } => {
-                self.loaded(partition, leader_epoch, groups)
-            }
-            ToGroups::LoadFailed { partition, leader_epoch } => {
-                // A failure of an earlier term says nothing about the present one, which may be serving already.
-                let held = self.coordinated.get(&partition);
-                if held.is_some_and(|held| held.is_loading(leader_epoch)) {
-                    self.drop_partition(partition);
-                    self.images.mark_changed();
-                }
-            }
-            ToGroups::Places { reply } => {
-                let ready = self.coordinated.iter().filter_map(|(no, held)| match held {
-                    Coordinated::Ready { groups, .. } => Some((*no, groups.places())),
-                    Coordinated::Loading { .. } => None,
-                });
+            ToGroups::Loaded(partition, leader_epoch, groups) => self.loaded(partition, leader_epoch, groups),
+            ToGroups::Places(reply) => {
+                let ready = self.ready().map(|(partition, groups)| (partition, groups.places()));
                 // Whoever asked went away.
                 let _ = reply.send(ready.filter(|(_, places)| !places.is_empty()).collect());
             }
-            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at, in_flight } => {
+            ToGroups::Finished(partition, leader_epoch, input, _in_flight) => {
                 // What an earlier term waited for was answered when the term ended.
-                self.step_in(partition, leader_epoch, Input::Settled { sure, snapshot_at });
-                drop(in_flight);
-            }
-            ToGroups::Looked { partition, leader_epoch, look, found } => {
-                self.step_in(partition, leader_epoch, Input::Looked { look, found });
-            }
-            ToGroups::Buried { partition, leader_epoch, hopeless, burial } => {
-                self.step_in(partition, leader_epoch, Input::Buried { hopeless, burial });
+                if self.coordinated.get(&partition).map(Coordinated::leader_epoch) == Some(leader_epoch) {
+                    self.step(partition, *input);
+                }
             }
         }
+    }
+
+    /// Drops a partition, so that it is replayed again.
+    fn reload(&mut self, partition: u32) {
+        self.drop_partition(partition);
+        self.images.mark_changed();
     }
 
     /// Forgets a partition, and says to whoever waits that nothing is sure.
@@ -266,10 +256,12 @@ impl GroupsTask {
         }
     }
 
-    fn loaded(&mut self, partition: u32, leader_epoch: LeaderEpoch, mut groups: Box<Groups>) {
+    fn loaded(&mut self, partition: u32, leader_epoch: LeaderEpoch, groups: Option<Box<Groups>>) {
         let now = self.now();
+        // The result of an earlier term says nothing about the present one, which may be serving already.
         let held = self.coordinated.get_mut(&partition).filter(|held| held.is_loading(leader_epoch));
         let Some(held) = held else { return };
+        let Some(mut groups) = groups else { return self.reload(partition) };
         groups.begin(now);
         if let Some(limit_ms) = self.expiry_ms {
             groups.expire_after(now, limit_ms);
@@ -297,13 +289,6 @@ impl GroupsTask {
         self.step(partition, Input::Request { ticket, request });
     }
 
-    /// Gives a machine what it asked for, unless that was in another term.
-    fn step_in(&mut self, partition: u32, leader_epoch: LeaderEpoch, input: Input) {
-        if self.coordinated.get(&partition).map(Coordinated::leader_epoch) == Some(leader_epoch) {
-            self.step(partition, input);
-        }
-    }
-
     fn step(&mut self, partition: u32, input: Input) {
         let now = self.now();
         let Some(Coordinated::Ready { leader_epoch, groups }) = self.coordinated.get_mut(&partition) else {
@@ -328,10 +313,7 @@ impl GroupsTask {
                     outcome = "ok",
                     "audit"
                 ),
-                Action::Reload => {
-                    self.drop_partition(partition);
-                    self.images.mark_changed();
-                }
+                Action::Reload => self.reload(partition),
             }
         }
     }
@@ -380,8 +362,8 @@ impl GroupsTask {
                 Some(_) => append(behind).await,
                 None => None,
             };
-            let sure = snapshot_at.is_some();
-            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: snapshot_at.flatten(), in_flight }
+            let settled = Input::Settled { sure: snapshot_at.is_some(), snapshot_at: snapshot_at.flatten() };
+            ToGroups::Finished(partition, leader_epoch, Box::new(settled), in_flight)
         });
     }
 
@@ -389,7 +371,7 @@ impl GroupsTask {
         let looks = self.looks.clone();
         self.spawn(async move {
             let found = looks.find(&look).await;
-            ToGroups::Looked { partition, leader_epoch, look, found }
+            ToGroups::Finished(partition, leader_epoch, Box::new(Input::Looked { look, found }), None)
         });
     }
 
@@ -399,7 +381,7 @@ impl GroupsTask {
             let (reply, burial) = oneshot::channel();
             let sent = graves.send(Grave { hopeless: hopeless.clone(), reply }).await;
             let burial = if sent.is_ok() { burial.await.unwrap_or(Burial::Later) } else { Burial::Later };
-            ToGroups::Buried { partition, leader_epoch, hopeless, burial }
+            ToGroups::Finished(partition, leader_epoch, Box::new(Input::Buried { hopeless, burial }), None)
         });
     }
 
@@ -418,7 +400,8 @@ impl GroupsTask {
                 Some(at) => replicas.confirm(at, leader_epoch, CONFIRM_WAIT).await,
                 None => false,
             };
-            ToGroups::Settled { partition, leader_epoch, sure, snapshot_at: None, in_flight: None }
+            let settled = Input::Settled { sure, snapshot_at: None };
+            ToGroups::Finished(partition, leader_epoch, Box::new(settled), None)
         });
     }
 

@@ -38,7 +38,6 @@ struct Items {
         (status = 200, description = "One result per topic, in request order; check the status of each", body = TopicsCreated),
         (status = 422, description = "VALIDATION_FAILED: the whole request is invalid", body = Problem),
         (status = 503, description = "UNAVAILABLE: nothing was changed", body = Problem),
-        (status = 504, description = "Ambiguous: OUTCOME_UNKNOWN", body = Problem),
     )
 )]
 pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {

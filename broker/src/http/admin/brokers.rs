@@ -17,7 +17,6 @@ use pubsub_core::wire::error::Problem;
 /// Drains a broker: moves its leaderships and then its replicas to other brokers, a few at a time.
 #[utoipa::path(
     post, path = "/admin/brokers/{broker}/drain", tag = "admin",
-    params(("broker" = u32, Path, description = "The broker's id")),
     responses(
         (status = 200, description = "The drain has started; the broker's `state` becomes `drained` once it \
             holds no replicas", body = BrokerDescription),
@@ -32,7 +31,6 @@ pub(crate) async fn drain(Segments(broker): Segments<String>, admin: Admin) -> S
 /// Cancels a drain. Replicas that have already moved are not moved back.
 #[utoipa::path(
     delete, path = "/admin/brokers/{broker}/drain", tag = "admin",
-    params(("broker" = u32, Path, description = "The broker's id")),
     responses(
         (status = 200, description = "Committed", body = BrokerDescription),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
@@ -58,7 +56,6 @@ async fn set_draining(admin: Admin, broker: &str, change: fn(BrokerId) -> Change
 #[utoipa::path(
     post, path = "/admin/topics/{name}/elect", tag = "admin",
     params(
-        ("name" = String, Path, description = "The topic's name"),
         ("partition" = Option<u32>, Query, minimum = 0, maximum = 1000, description = "Elect a leader for \
             this partition only; default: all partitions"),
         ("broker_id" = Option<u32>, Query, minimum = 0, description = "The broker to elect as leader"),
@@ -67,7 +64,6 @@ async fn set_draining(admin: Admin, broker: &str, change: fn(BrokerId) -> Change
     ),
     responses(
         (status = 200, description = "Committed", body = TopicDescription),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: no replica can be elected. The new leader must be alive and, \
             unless `unclean` is set, in sync", body = Problem),
     )

@@ -51,7 +51,6 @@ use tokio::time::Instant;
             different settings; TOPIC_OWNED: the topic has another owner; TOO_FEW_BROKERS; CONFLICT: the \
             requested leader is not alive", body = Problem),
         (status = 503, description = "UNAVAILABLE: nothing was changed", body = Problem),
-        (status = 504, description = "Ambiguous: OUTCOME_UNKNOWN", body = Problem),
     )
 )]
 pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResult<Response> {

@@ -12,7 +12,6 @@ use pubsub_core::wire::admin::{
     BrokerList, ControllerDescription, IsrOverview, Metadata, ReplicaDescription, TopicDescription, TopicIsr,
     TopicList, TopicReplicas,
 };
-use pubsub_core::wire::error::Problem;
 
 /// Most topics of one page, for those who ask for pages.
 const TOPICS_LISTED_MAX: usize = 1_000;
@@ -55,10 +54,9 @@ pub(crate) async fn topics(State(app): State<App>, call: Call) -> ServiceResult<
 #[utoipa::path(
     get, path = "/admin/topics/{name}", tag = "admin",
     params(
-        ("name" = String, Path, description = "The topic's name"),
         ("ends" = Option<bool>, Query, description = "Also fetch the start and end offsets of partitions that this broker does not hold"),
     ),
-    responses((status = 200, description = "The topic", body = TopicDescription), (status = 404, description = "TOPIC_NOT_FOUND", body = Problem))
+    responses((status = 200, description = "The topic", body = TopicDescription))
 )]
 pub(crate) async fn topic(
     State(app): State<App>,
@@ -74,9 +72,8 @@ pub(crate) async fn topic(
 /// Lists a topic's replicas.
 #[utoipa::path(
     get, path = "/replicas/{topic}", tag = "read",
-    params(("topic" = String, Path, description = "The topic's name")),
     responses((status = 200, description = "The top-level fields describe partition 0; the `partitions` \
-        field describes every partition", body = TopicReplicas), (status = 404, description = "TOPIC_NOT_FOUND", body = Problem))
+        field describes every partition", body = TopicReplicas))
 )]
 pub(crate) async fn replicas(
     State(app): State<App>,

@@ -8,6 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::wire::admin::{BrokerDescription, FoundAnewRequest, Remains};
 use pubsub_core::wire::error::Problem;
+use utoipa_axum::router::UtoipaMethodRouter;
 
 /// Returns the metadata and replicas that this broker still has, even if it cannot join its cluster.
 #[utoipa::path(
@@ -48,34 +49,18 @@ pub(crate) async fn recover(Segments(broker): Segments<String>, admin: Admin) ->
     Ok(answer(at, described))
 }
 
-/// Older name of `GET /admin/brokers/{broker}/recover`.
-#[utoipa::path(
-    get, path = "/admin/brokers/{broker}/found-anew", tag = "admin",
-    params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
-    responses(
-        (status = 200, description = "The broker's newest metadata, and the replicas that it holds", body = Remains),
-        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, or this broker \
-            has no cluster metadata", body = Problem),
-    )
-)]
-pub(crate) async fn remains(
-    app: State<App>,
-    broker: Segments<String>,
-    call: Call,
-) -> ServiceResult<Json<Remains>> {
-    recovery_state(app, broker, call).await
-}
-
-/// Older name of `POST /admin/brokers/{broker}/recover`.
-#[utoipa::path(
-    post, path = "/admin/brokers/{broker}/found-anew", tag = "admin", request_body = FoundAnewRequest,
-    params(("broker" = u32, Path, description = "The broker's id. Send the request directly to that broker")),
-    responses(
-        (status = 200, description = "The broker is now the controller", body = BrokerDescription),
-        (status = 409, description = "CONFLICT: the id in the path is not this broker's id, the cluster \
-            still has a controller, or a majority of the voters still have their volumes", body = Problem),
-    )
-)]
-pub(crate) async fn found_anew(broker: Segments<String>, admin: Admin) -> ServiceResult<Response> {
-    recover(broker, admin).await
+/// Returns the routes, under their current path and an older one.
+pub(crate) fn routes() -> UtoipaMethodRouter<App> {
+    let (schemas, mut described, handlers) = utoipa_axum::routes!(recovery_state, recover);
+    let path = "/admin/brokers/{broker}/recover";
+    let mut older = described.paths[path].clone();
+    for (operation, method, id) in
+        [(&mut older.get, "GET", "remains"), (&mut older.post, "POST", "found_anew")]
+    {
+        let operation = operation.as_mut().expect("both methods are routed");
+        operation.summary = Some(format!("Older name of `{method} {path}`."));
+        (operation.description, operation.operation_id) = (None, Some(id.to_owned()));
+    }
+    described.paths.insert("/admin/brokers/{broker}/found-anew".to_owned(), older);
+    (schemas, described, handlers)
 }

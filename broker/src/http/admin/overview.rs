@@ -169,7 +169,6 @@ pub(crate) async fn overview(State(app): State<App>, call: Call) -> ServiceResul
 /// Returns a broker's load: record counts since it started, and disk usage.
 #[utoipa::path(
     get, path = "/admin/brokers/{broker}/load", tag = "admin",
-    params(("broker" = u32, Path, description = "The broker's id")),
     responses(
         (status = 200, description = "The load, as reported by the requested broker", body = Load),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),

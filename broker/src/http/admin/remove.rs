@@ -17,17 +17,12 @@ use pubsub_core::wire::error::Problem;
 #[utoipa::path(
     delete, path = "/admin/topics/{name}", tag = "admin",
     params(
-        ("name" = String, Path, description = "The topic's name"),
         ("if_empty" = Option<bool>, Query, description = "Delete the topic only if all of its partitions are \
             empty and no delayed records are waiting to be published to it"),
-        ("owner_uid" = Option<String>, Query, description = "If set, the deletion is refused when the \
-            topic's `owner` has a different `uid`. The owner is whatever manages the topic, such as a \
-            Kubernetes resource. A topic without an owner passes this check"),
     ),
     responses(
         (status = 200, description = "The deletion is committed by a majority of the voting \
             brokers", body = TopicDeleted),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "TOPIC_OWNED: the topic has another owner; TOPIC_NOT_EMPTY", body = Problem),
         (status = 503, description = "UNAVAILABLE: nothing was changed. With `if_empty`, this error is also \
             returned when a leader cannot confirm that its partition is empty", body = Problem),

@@ -15,13 +15,11 @@ use pubsub_core::wire::error::Problem;
 #[utoipa::path(
     post, path = "/admin/topics/{name}/replicas", tag = "admin",
     params(
-        ("name" = String, Path, description = "The topic's name"),
         ("broker_id_to_add" = u32, Query, minimum = 0, description = "The broker to add as a replica"),
     ),
     responses(
         (status = 200, description = "The replica was added, and is catching up with the leader", body = ReplicasChanged),
         (status = 400, description = "UNKNOWN_BROKER, INVALID_REPLICAS", body = Problem),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: the broker cannot accept replicas now", body = Problem),
     )
 )]
@@ -41,13 +39,11 @@ pub(crate) async fn add_replica(
 #[utoipa::path(
     post, path = "/admin/topics/{name}/replicas/{broker}", tag = "admin",
     params(
-        ("name" = String, Path, description = "The topic's name"),
         ("broker" = u32, Path, description = "The broker to add as a replica"),
     ),
     responses(
         (status = 200, description = "The replica was added, and joins the ISR once it has caught up", body = ReplicasChanged),
         (status = 400, description = "UNKNOWN_BROKER, INVALID_REPLICAS", body = Problem),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: the broker cannot accept replicas now", body = Problem),
     )
 )]
@@ -62,13 +58,11 @@ pub(crate) async fn add_replica_on(
 #[utoipa::path(
     delete, path = "/admin/topics/{name}/replicas/{broker}", tag = "admin",
     params(
-        ("name" = String, Path, description = "The topic's name"),
         ("broker" = u32, Path, description = "The broker whose replica is removed"),
     ),
     responses(
         (status = 200, description = "Committed", body = ReplicasChanged),
         (status = 400, description = "INVALID_REPLICAS", body = Problem),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: too few replicas would remain", body = Problem),
     )
 )]
@@ -82,12 +76,10 @@ pub(crate) async fn remove_replica(
 /// Moves partitions of a topic to other brokers: the new replicas catch up and join the ISR, then the old ones are dropped.
 #[utoipa::path(
     post, path = "/admin/topics/{name}/reassign", tag = "admin", request_body = ReassignRequest,
-    params(("name" = String, Path, description = "The topic's name")),
     responses(
         (status = 200, description = "The move has started. It is complete when `adding` and `removing` are \
             empty for every partition", body = TopicDescription),
         (status = 400, description = "UNKNOWN_BROKER", body = Problem),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
         (status = 409, description = "CONFLICT: a broker cannot accept replicas now", body = Problem),
     )
 )]
@@ -101,11 +93,9 @@ pub(crate) async fn reassign(Segments(name): Segments<String>, admin: Admin) -> 
 /// Cancels all of a topic's moves that are in progress.
 #[utoipa::path(
     delete, path = "/admin/topics/{name}/reassign", tag = "admin",
-    params(("name" = String, Path, description = "The topic's name")),
     responses(
         (status = 200, description = "The moves are cancelled. The request has no effect if no move is in \
             progress", body = TopicDescription),
-        (status = 404, description = "TOPIC_NOT_FOUND", body = Problem),
     )
 )]
 pub(crate) async fn cancel(Segments(name): Segments<String>, admin: Admin) -> ServiceResult<Response> {

@@ -15,7 +15,6 @@ use pubsub_core::wire::error::Problem;
 /// Streams that reconnect start at the new offsets, regardless of their last event id.
 #[utoipa::path(
     post, path = "/groups/{group}/reset", tag = "groups", request_body = ResetGroupRequest,
-    params(("group" = String, Path, description = "The group's name")),
     responses(
         (status = 200, description = "The group's new offsets", body = GroupReset),
         (status = 404, description = "GROUP_NOT_FOUND, TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),

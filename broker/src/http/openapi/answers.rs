@@ -4,7 +4,6 @@
 use pubsub_core::limits::REQUEST_TIMEOUT_MS_MAX;
 use pubsub_core::wire::client::BATCH_MEDIA_TYPE;
 use pubsub_core::wire::error::{ErrorCode, PROBLEM_JSON};
-use utoipa::Modify;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, PathItem};
 use utoipa::openapi::schema::{AnyOfBuilder, KnownFormat, Object, ObjectBuilder, Schema, SchemaFormat, Type};
 use utoipa::openapi::{Content, ContentBuilder, OpenApi, Ref, RefOr, Required, ResponseBuilder};
@@ -27,52 +26,72 @@ const OPEN: &[&str] = &["/livez", "/readyz", "/docs", "/openapi.json"];
 const WITHOUT_BODY: &[&str] = &["/groups/{group}", "/session"];
 
 /// Adds to each operation what follows from its kind.
-pub(super) struct Answers;
-
-impl Modify for Answers {
-    fn modify(&self, openapi: &mut OpenApi) {
-        for (path, item) in &mut openapi.paths.paths {
-            let admin = path.starts_with("/admin/");
-            let local = NODE_LOCAL.contains(&path.as_str());
-            let open = OPEN.contains(&path.as_str());
-            for operation in all(item) {
-                if !open {
-                    also(operation, ErrorCode::Unauthenticated);
-                    also(operation, ErrorCode::Forbidden);
-                }
-                if !local {
-                    also(operation, ErrorCode::Unavailable);
-                }
-                also(operation, ErrorCode::Internal);
-                also(operation, ErrorCode::ValidationFailed);
-                name_media_type(operation);
-                show_bytes(operation);
+pub(super) fn complete(openapi: &mut OpenApi) {
+    for (path, item) in &mut openapi.paths.paths {
+        let admin = path.starts_with("/admin/");
+        let local = NODE_LOCAL.contains(&path.as_str());
+        let open = OPEN.contains(&path.as_str());
+        for operation in all(item) {
+            if !open {
+                also(operation, ErrorCode::Unauthenticated);
+                also(operation, ErrorCode::Forbidden);
             }
-            for operation in changes(item) {
-                if !local {
-                    also(operation, ErrorCode::OutcomeUnknown);
-                }
-                also(operation, ErrorCode::ForeignOrigin);
-                if admin {
-                    also(operation, ErrorCode::BrokerUnreachable);
-                    also(operation, ErrorCode::Overloaded);
-                    has_patience(operation);
-                }
-                if path == "/admin/topics" || path.starts_with("/admin/topics/{name}") {
-                    also(operation, ErrorCode::TopicOwned);
-                    minds_owner(operation);
-                }
-                if operation.request_body.is_some() || !WITHOUT_BODY.contains(&path.as_str()) {
-                    also(operation, ErrorCode::BodyTooLarge);
-                    also(operation, ErrorCode::UnsupportedMediaType);
-                }
+            if !local {
+                also(operation, ErrorCode::Unavailable);
             }
-            if path == "/topics/{topic}/publish"
-                && let Some(operation) = &mut item.post
-            {
-                one_or_many(operation);
+            also(operation, ErrorCode::Internal);
+            also(operation, ErrorCode::ValidationFailed);
+            describe_path(operation, path);
+            name_media_type(operation);
+            show_bytes(operation);
+        }
+        for operation in changes(item) {
+            if !local {
+                also(operation, ErrorCode::OutcomeUnknown);
+            }
+            also(operation, ErrorCode::ForeignOrigin);
+            if admin {
+                also(operation, ErrorCode::BrokerUnreachable);
+                also(operation, ErrorCode::Overloaded);
+                has_patience(operation);
+            }
+            if path == "/admin/topics" || path.starts_with("/admin/topics/{name}") {
+                also(operation, ErrorCode::TopicOwned);
+                minds_owner(operation);
+            }
+            if operation.request_body.is_some() || !WITHOUT_BODY.contains(&path.as_str()) {
+                also(operation, ErrorCode::BodyTooLarge);
+                also(operation, ErrorCode::UnsupportedMediaType);
             }
         }
+        if path == "/topics/{topic}/publish"
+            && let Some(operation) = &mut item.post
+        {
+            one_or_many(operation);
+        }
+    }
+}
+
+/// Describes the names in a path, unless the handler does, and the errors for a topic that does not exist.
+fn describe_path(operation: &mut Operation, path: &str) {
+    let of_type = |kind| ObjectBuilder::new().schema_type(kind);
+    let id =
+        of_type(Type::Integer).format(Some(SchemaFormat::KnownFormat(KnownFormat::Int32))).minimum(Some(0));
+    for (prefix, name, description, schema) in [
+        ("/", "broker", "The broker's id", id),
+        ("/", "group", "The group's name", of_type(Type::String)),
+        ("/", "topic", "The topic's name", of_type(Type::String)),
+        ("/topics/", "name", "The topic's name", of_type(Type::String)),
+    ] {
+        if path.contains(&format!("{prefix}{{{name}}}")) {
+            add_parameter(operation, ParameterIn::Path, name, description, schema.build());
+        }
+    }
+    if path.starts_with("/topics/{topic}") {
+        also(operation, ErrorCode::PartitionNotFound);
+    }
+    if path.contains("{topic}") || path.contains("/topics/{name}") {
+        also(operation, ErrorCode::TopicNotFound);
     }
 }
 
@@ -126,8 +145,14 @@ fn one_or_many(operation: &mut Operation) {
     }
 }
 
-/// Adds a query parameter that need not be given, unless it is described already.
-fn may_have(operation: &mut Operation, name: &str, description: &str, schema: Object) {
+/// Adds a path parameter or an optional query parameter, unless it is described already.
+fn add_parameter(
+    operation: &mut Operation,
+    place: ParameterIn,
+    name: &str,
+    description: &str,
+    schema: Object,
+) {
     let parameters = operation.parameters.get_or_insert_default();
     let is_it = |parameter: &RefOr<Parameter>| match parameter {
         RefOr::T(parameter) => parameter.name == name,
@@ -136,21 +161,29 @@ fn may_have(operation: &mut Operation, name: &str, description: &str, schema: Ob
     if parameters.iter().any(is_it) {
         return;
     }
+    let is_path = place == ParameterIn::Path;
     let parameter = ParameterBuilder::new()
         .name(name)
-        .parameter_in(ParameterIn::Query)
-        .required(Required::False)
+        .parameter_in(place)
+        .required(if is_path { Required::True } else { Required::False })
         .description(Some(description))
         .schema(Some(schema))
         .build();
-    parameters.push(RefOr::T(parameter));
+    let at = if is_path { 0 } else { parameters.len() };
+    parameters.insert(at, RefOr::T(parameter));
 }
 
 fn minds_owner(operation: &mut Operation) {
     let description = "If set, the change is refused when the topic's `owner` has a different `uid`. The \
         owner is whatever manages the topic, such as a Kubernetes resource. A topic without an owner \
         passes this check";
-    may_have(operation, "owner_uid", description, ObjectBuilder::new().schema_type(Type::String).build());
+    add_parameter(
+        operation,
+        ParameterIn::Query,
+        "owner_uid",
+        description,
+        ObjectBuilder::new().schema_type(Type::String).build(),
+    );
 }
 
 /// Describes `timeout_ms`, which every admin change has.
@@ -161,7 +194,13 @@ fn has_patience(operation: &mut Operation) {
         .minimum(Some(1))
         .maximum(Some(REQUEST_TIMEOUT_MS_MAX))
         .build();
-    may_have(operation, "timeout_ms", "Timeout in milliseconds; default 10000", schema);
+    add_parameter(
+        operation,
+        ParameterIn::Query,
+        "timeout_ms",
+        "Timeout in milliseconds; default 10000",
+        schema,
+    );
 }
 
 fn changes(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {

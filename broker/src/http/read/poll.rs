@@ -3,7 +3,7 @@
 use crate::http::read::json::{Layout, write_record, write_value};
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call};
-use crate::service::coordinator::{instance, reader};
+use crate::service::coordinator::{Identity, instance, reader};
 use crate::service::error::ServiceResult;
 use crate::service::fetch::Cursor;
 use crate::service::fetch::rotation::Filled;
@@ -14,14 +14,14 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::HeaderValue;
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset};
-use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
+use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::wire::client::{HIGH_WATERMARK_HEADER, LEADER_EPOCH_HEADER, LOG_END_HEADER, Polled};
 use pubsub_core::wire::error::Problem;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const TIMEOUT_MS_DEFAULT: u64 = 15_000;
-const RECORDS_DEFAULT: u32 = 100;
+
 /// Returns records after the consumer's committed offset, and waits if there are none.
 #[utoipa::path(
     get, path = "/poll", tag = "read",
@@ -84,29 +84,15 @@ fn wanted(call: &Call) -> ServiceResult<PollOptions> {
             From::default()
         }
     };
-    let records_max = query.number("max_records", 1, POLL_RECORDS_MAX).unwrap_or(RECORDS_DEFAULT);
-    let bytes_max = query
-        .number("max_bytes", 1, u64::MAX)
-        .map_or(POLL_BYTES_MAX, |bytes| usize::try_from(bytes).unwrap_or(POLL_BYTES_MAX).min(POLL_BYTES_MAX));
+    let (records_max, bytes_max) = query.limits();
     let timeout_ms = query.number("timeout_ms", 0, POLL_TIMEOUT_MS_MAX).unwrap_or(TIMEOUT_MS_DEFAULT);
     let prefer = query.number::<i64>("prefer_replica", i64::MIN, i64::MAX);
     query.finish()?;
     let reader = reader(group, consumer.as_ref())?;
     let prefer = prefer.and_then(|id| u32::try_from(id).ok()).map(BrokerId);
     let timeout = Duration::from_millis(timeout_ms.min(POLL_WAIT_MS_MAX));
-    Ok(PollOptions {
-        topic,
-        partition,
-        reader,
-        consumer,
-        instance,
-        member_epoch,
-        from,
-        records_max,
-        bytes_max,
-        timeout,
-        prefer,
-    })
+    let who = Identity { reader, consumer, instance, member_epoch };
+    Ok(PollOptions { topic, partition, who, from, records_max, bytes_max, timeout, prefer })
 }
 
 /// Writes the answer, straight from frames.
@@ -197,6 +183,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use pubsub_core::ids::{LeaderEpoch, TopicId, TopicPartition};
+    use pubsub_core::limits::POLL_BYTES_MAX;
     use pubsub_core::record::{BatchBuilder, ValueKind};
 
     fn page(

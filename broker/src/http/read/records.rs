@@ -14,14 +14,12 @@ use crate::service::topics::Topic;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::HeaderMap;
-use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
+use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::client::{AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, NDJSON, Polled};
 use pubsub_core::wire::error::Problem;
 use std::time::Duration;
 use tokio::time::Instant;
-
-const RECORDS_DEFAULT: u32 = 100;
 
 /// How the answer is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +58,6 @@ struct ReadOptions {
 #[utoipa::path(
     get, path = "/topics/{topic}/records", tag = "read",
     params(
-        ("topic" = String, Path, description = "The topic's name"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Which partition; required if the topic has several"),
         ("from" = Option<String>, Query, description = "`earliest` (default), `latest`, an offset, \
             `timestamp:<ms since 1970>`, or an RFC 3339 time"),
@@ -73,7 +70,6 @@ struct ReadOptions {
     responses(
         (status = 200, description = "Committed records, possibly none. `Accept` selects JSON, JSON lines, record batches or a live stream",
          content((Polled = "application/json"), (String = "application/x-ndjson"), (Vec<u8> = "application/vnd.pubsub.batch"), (String = "text/event-stream"))),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
         (status = 500, description = "CORRUPT_RECORD", body = Problem),
         (status = 503, description = "UNAVAILABLE; OVERLOADED: too many streams are open on this broker, or it has no memory for the response", body = Problem),
@@ -98,7 +94,7 @@ pub(crate) async fn records(
     let from = if only_here {
         app.offset_here(tp, wanted.from).await?
     } else {
-        app.nearest_offset(&topic, partition, wanted.from).await?
+        app.resolve(&topic, partition, wanted.from, false).await?
     };
     let reading = Reading {
         newest: !call.headers.contains_key(AS_IT_IS_HEADER),
@@ -122,12 +118,11 @@ fn wanted(call: &Call) -> ServiceResult<ReadOptions> {
     let partition = query.number("partition", 0, u32::MAX);
     let from = query.start("from");
     let local = query.flag("local");
-    let records_max = query.number("max_records", 1, POLL_RECORDS_MAX).unwrap_or(RECORDS_DEFAULT);
-    let bytes_max = query.number("max_bytes", 1, u64::MAX).and_then(|bytes| usize::try_from(bytes).ok());
+    let (records_max, bytes_max) = query.limits();
     let wait_ms = query.number("wait_ms", 0, POLL_TIMEOUT_MS_MAX).unwrap_or(0);
     query.finish()?;
     let until = Instant::now() + Duration::from_millis(wait_ms.min(POLL_WAIT_MS_MAX));
-    let bytes_max = bytes_max.unwrap_or(POLL_BYTES_MAX).min(POLL_BYTES_MAX);
+
     Ok(ReadOptions { partition, from, records_max, bytes_max, until, local })
 }
 

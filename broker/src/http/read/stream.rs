@@ -8,7 +8,7 @@ mod write;
 use crate::http::serve::sse::{events, is_event_source, or_come_back};
 use crate::http::serve::{App, Call, Segments};
 use crate::service::Service;
-use crate::service::coordinator::{instance, reader};
+use crate::service::coordinator::{Identity, instance, reader};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::memory::Pieces;
 use crate::service::stream::{Event, Follower, StreamOptions};
@@ -43,7 +43,6 @@ const RECORDS: u32 = 500;
 #[utoipa::path(
     get, path = "/topics/{topic}/stream", tag = "read",
     params(
-        ("topic" = String, Path, description = "The topic's name"),
         ("group_id" = Option<String>, Query, description = "Read as a member of this consumer group. The \
             topic's partitions are divided among the group's members"),
         ("consumer_id" = Option<String>, Query, description = "The consumer's name; required with a group. \
@@ -67,7 +66,6 @@ const RECORDS: u32 = 500;
     responses(
         (status = 200, description = "Events", content((String = "text/event-stream"))),
         (status = 400, description = "CONSUMER_REQUIRED", body = Problem),
-        (status = 404, description = "TOPIC_NOT_FOUND, PARTITION_NOT_FOUND", body = Problem),
         (status = 409, description = "GROUP_BUSY: the group has reached its member limit; MEMBER_FENCED: \
             another consumer has taken over this `consumer_id`", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
@@ -108,17 +106,9 @@ pub(super) async fn follow(
     call: Call,
 ) -> ServiceResult<Response> {
     let resumed = resumed(&call.headers)?;
-    let wanted = StreamOptions {
-        reader: Reader::Anonymous,
-        consumer: None,
-        instance: None,
-        member_epoch: None,
-        only: Some(partition),
-        start,
-        commits: Commits::Never,
-        resumed,
-        limits,
-    };
+    let who = Identity { reader: Reader::Anonymous, consumer: None, instance: None, member_epoch: None };
+    let wanted =
+        StreamOptions { who, only: Some(partition), start, commits: Commits::Never, resumed, limits };
     or_come_back(is_event_source(&call.headers), open(app, topic, wanted, call).await)
 }
 
@@ -213,7 +203,8 @@ fn wanted(call: &Call) -> ServiceResult<StreamOptions> {
     let reader = reader(group, consumer.as_ref())?;
     let resumed = resumed(&call.headers)?;
     let limits = (RECORDS, STREAM_PIECE_BYTES);
-    Ok(StreamOptions { reader, consumer, instance, member_epoch, only, start, commits, resumed, limits })
+    let who = Identity { reader, consumer, instance, member_epoch };
+    Ok(StreamOptions { who, only, start, commits, resumed, limits })
 }
 
 #[cfg(test)]

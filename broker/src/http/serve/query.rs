@@ -2,10 +2,13 @@
 
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::offsets::parse_start;
+use pubsub_core::limits::{POLL_BYTES_MAX, POLL_RECORDS_MAX};
 use pubsub_core::peer::Start;
 use pubsub_core::wire::error::FieldError;
 use std::borrow::Cow;
 use std::str::FromStr;
+
+const RECORDS_DEFAULT: u32 = 100;
 
 /// The parameters of one request, and what was wrong with those looked at so far.
 pub(crate) struct Query<'a> {
@@ -24,6 +27,13 @@ impl<'a> Query<'a> {
             })
             .collect();
         Self { pairs, faults: vec![] }
+    }
+
+    /// Reads `max_records` and `max_bytes`.
+    pub(crate) fn limits(&mut self) -> (u32, usize) {
+        let records = self.number("max_records", 1, POLL_RECORDS_MAX).unwrap_or(RECORDS_DEFAULT);
+        let bytes = self.number("max_bytes", 1, u64::MAX).and_then(|bytes| usize::try_from(bytes).ok());
+        (records, bytes.unwrap_or(POLL_BYTES_MAX).min(POLL_BYTES_MAX))
     }
 
     /// Returns every name with its value, as given.

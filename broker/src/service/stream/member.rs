@@ -26,22 +26,11 @@ impl Follower {
         until: Instant,
     ) -> ServiceResult<(u64, Vec<Readable>)> {
         let partitions = self.topic.partitions();
-        if self.wanted.reader == Reader::Anonymous {
+        if self.wanted.who.reader == Reader::Anonymous {
             let nothing = |partition| Readable { partition, committed: -1, by_other: false, is_set: false };
             return Ok((0, (0..partitions).map(nothing).collect()));
         }
-        let join = GroupRequest::Join {
-            reader: self.wanted.reader.clone(),
-            consumer: self.wanted.consumer.clone(),
-            topic: self.topic.id,
-            partitions,
-            standby: true,
-            anew: held.is_none(),
-            held: held
-                .or_else(|| self.wanted.member_epoch.map(|member_epoch| Held { member_epoch, owned: None })),
-            instance: self.wanted.instance.clone(),
-            session_ms: None,
-        };
+        let join = self.wanted.who.join(&self.topic, true, held.is_none(), held);
         let reply = loop {
             match self.service.group(join.clone(), until).await {
                 // Who joins twice is in once.
@@ -69,21 +58,21 @@ impl Follower {
     /// 409 if the membership ended.
     pub(super) async fn commit(&self) -> ServiceResult<Vec<(u32, i64)>> {
         let until = Instant::now() + COORDINATOR_WAIT;
-        let member_epoch = match self.wanted.reader {
+        let member_epoch = match self.wanted.who.reader {
             Reader::Group(_) => self.stream.member_epoch(),
             Reader::Consumer(_) | Reader::Anonymous => None,
         };
         let commit = async |(partition, offset)| {
             let request = GroupRequest::Commit {
-                reader: self.wanted.reader.clone(),
-                consumer: self.wanted.consumer.clone(),
+                reader: self.wanted.who.reader.clone(),
+                consumer: self.wanted.who.consumer.clone(),
                 topic: self.topic.id,
                 partition,
                 offset,
                 member_epoch,
                 // What a client commits itself is behind the start, which must not undo it.
                 again: self.wanted.commits == Commits::Manual,
-                instance: self.wanted.instance.clone(),
+                instance: self.wanted.who.instance.clone(),
             };
             (partition, offset, self.service.group(request, until).await)
         };

@@ -1,0 +1,72 @@
+//! The routes of the API. Each handler's annotation gives its method and path, to both the router and the API description.
+
+use super::serve::App;
+use super::{access, admin, backup, groups, openapi, ops, publish, read, work};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+macro_rules! router {
+    ($($($handler:ident)::+),* $(,)?) => { OpenApiRouter::new()$(.routes(routes!($($handler)::+)))* };
+}
+
+/// Returns every route with its description.
+pub(super) fn all() -> OpenApiRouter<App> {
+    let router = router![
+        publish::publish,
+        read::records::records,
+        read::stream::stream,
+        read::poll::poll,
+        groups::subscribe,
+        groups::unsubscribe,
+        groups::commit,
+        work::take,
+        work::ack,
+        work::settings::configure,
+        groups::list,
+        groups::describe,
+        groups::remove,
+        groups::reset::reset,
+        backup::export_records,
+        backup::import_records,
+        backup::export_progress,
+        backup::import_progress,
+        backup::export_delayed,
+        backup::import_delayed,
+        admin::describe::replicas,
+        admin::describe::metadata,
+        admin::describe::controller,
+        admin::describe::isr,
+        admin::describe::brokers,
+        admin::overview::overview,
+        admin::overview::load,
+        admin::describe::topics,
+        admin::events::events,
+        admin::describe::topic,
+        admin::create::create,
+        admin::batch::create_many,
+        admin::alter,
+        admin::remove::remove,
+        admin::replicas::add_replica,
+        admin::replicas::add_replica_on,
+        admin::replicas::remove_replica,
+        admin::replicas::reassign,
+        admin::replicas::cancel,
+        admin::brokers::drain,
+        admin::brokers::cancel_drain,
+        admin::grants::list,
+        admin::grants::put,
+        admin::grants::remove,
+        admin::grants::put_account_keys,
+        access::session::session,
+        access::session::begin,
+        admin::brokers::elect,
+        ops::stats,
+        ops::metrics,
+        ops::livez,
+        ops::readyz,
+        ops::cluster_health,
+        openapi::document,
+        openapi::page,
+    ];
+    router.routes(admin::found_anew::routes())
+}
