@@ -1,6 +1,7 @@
 //! The listener for programs that speak Kafka's protocol: the same topics and records as for everybody else.
 
 mod admin;
+
 pub(crate) mod fetch;
 mod frames;
 mod groups;
@@ -10,6 +11,7 @@ mod outbox;
 pub(crate) mod outside;
 mod produce;
 mod sasl;
+mod topics;
 
 use crate::auth::{Denied, Via};
 use crate::net::connection::Connection;
@@ -254,18 +256,19 @@ impl Conversation {
             Api::ListOffsets => self.list_offsets(request, to, v)?,
             Api::OffsetForLeaderEpoch => self.epoch_ends(request, to, v)?,
             Api::DescribeLogDirs => self.log_dirs(request, to, v)?,
-            Api::FindCoordinator => self.find_coordinator(request, to, v)?,
-            Api::JoinGroup => self.join_group(request, to, v)?,
-            Api::SyncGroup => self.sync_group(request, to, v)?,
-            Api::Heartbeat => self.heartbeat(request, to, v)?,
-            Api::LeaveGroup => self.leave_group(request, to, v)?,
-            Api::OffsetCommit => self.offset_commit(request, to, v)?,
-            Api::OffsetFetch => self.offset_fetch(request, to, v)?,
-            Api::CreateTopics => self.create_topics(request, to, v)?,
-            Api::DeleteTopics => self.delete_topics(request, to, v)?,
-            Api::DescribeConfigs => self.describe_configs(request, to, v)?,
-            Api::ListGroups => self.list_groups(to, v),
-            Api::DescribeGroups => self.describe_groups(request, to, v)?,
+            Api::CreateTopics
+            | Api::DeleteTopics
+            | Api::DescribeConfigs
+            | Api::AlterConfigs
+            | Api::IncrementalAlterConfigs => self.topic_request(head.api, request, to, v)?,
+            Api::CreatePartitions
+            | Api::DeleteRecords
+            | Api::ElectLeaders
+            | Api::AlterPartitionReassignments
+            | Api::ListPartitionReassignments
+            | Api::DescribeCluster
+            | Api::DescribeAcls => self.admin_request(head.api, request, to, v)?,
+            api => self.group_request(api, request, to, v)?,
         };
         Ok(Either::Left(answer))
     }

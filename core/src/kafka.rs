@@ -59,24 +59,50 @@ pub enum Api {
     SaslHandshake = 17,
     /// Who somebody is.
     SaslAuthenticate = 36,
+    /// Deletes the oldest records of partitions.
+    DeleteRecords = 21,
+    /// The grants, as access control entries.
+    DescribeAcls = 29,
+    /// Replaces the settings of topics.
+    AlterConfigs = 33,
+    /// Adds partitions.
+    CreatePartitions = 37,
+    /// Deletes groups without members.
+    DeleteGroups = 42,
+    /// Elects preferred or unclean leaders.
+    ElectLeaders = 43,
+    /// Changes single settings of topics.
+    IncrementalAlterConfigs = 44,
+    /// Starts or cancels moves.
+    AlterPartitionReassignments = 45,
+    /// The moves in progress.
+    ListPartitionReassignments = 46,
+    /// Deletes committed offsets.
+    OffsetDelete = 47,
+    /// The brokers and the controller.
+    DescribeCluster = 60,
+    /// Joins, stays in or leaves a group, with the consumer protocol (KIP-848).
+    ConsumerGroupHeartbeat = 68,
+    /// Describes groups of that protocol.
+    ConsumerGroupDescribe = 69,
 }
 
 impl Api {
     /// Each with its oldest and newest version here, and the first flexible one.
-    pub const ALL: [(Self, i16, i16, i16); 22] = [
+    pub const ALL: [(Self, i16, i16, i16); 35] = [
         (Self::Produce, 3, 11, 9),
         (Self::Fetch, 4, 12, 12),
         (Self::ListOffsets, 1, 7, 6),
         (Self::Metadata, 0, 12, 9),
-        (Self::OffsetCommit, 2, 8, 8),
-        (Self::OffsetFetch, 1, 8, 6),
+        (Self::OffsetCommit, 2, 9, 8),
+        (Self::OffsetFetch, 1, 9, 6),
         (Self::FindCoordinator, 0, 4, 3),
         (Self::JoinGroup, 0, 9, 6),
         (Self::Heartbeat, 0, 4, 4),
         (Self::LeaveGroup, 0, 5, 4),
         (Self::SyncGroup, 0, 5, 4),
-        (Self::DescribeGroups, 0, 5, 5),
-        (Self::ListGroups, 0, 4, 3),
+        (Self::DescribeGroups, 0, 6, 5),
+        (Self::ListGroups, 0, 5, 3),
         (Self::CreateTopics, 2, 7, 5),
         (Self::DeleteTopics, 1, 5, 4),
         (Self::DescribeConfigs, 1, 4, 4),
@@ -86,6 +112,19 @@ impl Api {
         (Self::InitProducerId, 0, 4, 2),
         (Self::OffsetForLeaderEpoch, 2, 4, 4),
         (Self::SaslAuthenticate, 0, 2, 2),
+        (Self::DeleteRecords, 0, 2, 2),
+        (Self::DescribeAcls, 1, 3, 2),
+        (Self::AlterConfigs, 0, 2, 2),
+        (Self::CreatePartitions, 0, 3, 2),
+        (Self::DeleteGroups, 0, 2, 2),
+        (Self::ElectLeaders, 0, 2, 2),
+        (Self::IncrementalAlterConfigs, 0, 1, 1),
+        (Self::AlterPartitionReassignments, 0, 0, 0),
+        (Self::ListPartitionReassignments, 0, 0, 0),
+        (Self::OffsetDelete, 0, 0, i16::MAX),
+        (Self::DescribeCluster, 0, 2, 0),
+        (Self::ConsumerGroupHeartbeat, 0, 1, 0),
+        (Self::ConsumerGroupDescribe, 0, 1, 0),
     ];
 }
 
@@ -159,14 +198,19 @@ impl<'a> Head<'a> {
 pub enum Code {
     #[default]
     None = 0,
+    UnknownServerError = -1,
     OffsetOutOfRange = 1,
     CorruptMessage = 2,
     UnknownTopicOrPartition = 3,
     LeaderNotAvailable = 5,
     NotLeaderOrFollower = 6,
     RequestTimedOut = 7,
+    BrokerNotAvailable = 8,
     MessageTooLarge = 10,
+    OffsetMetadataTooLarge = 12,
+    CoordinatorLoadInProgress = 14,
     CoordinatorNotAvailable = 15,
+    NotCoordinator = 16,
     InvalidTopic = 17,
     NotEnoughReplicas = 19,
     NotEnoughReplicasAfterAppend = 20,
@@ -175,28 +219,53 @@ pub enum Code {
     InconsistentGroupProtocol = 23,
     InvalidGroupId = 24,
     UnknownMemberId = 25,
+    InvalidSessionTimeout = 26,
     RebalanceInProgress = 27,
     TopicAuthorizationFailed = 29,
     GroupAuthorizationFailed = 30,
+    ClusterAuthorizationFailed = 31,
+    InvalidTimestamp = 32,
     UnsupportedSaslMechanism = 33,
+    IllegalSaslState = 34,
+    UnsupportedVersion = 35,
     TopicAlreadyExists = 36,
+    InvalidPartitions = 37,
+    InvalidReplicationFactor = 38,
     InvalidReplicaAssignment = 39,
     InvalidConfig = 40,
-    UnsupportedVersion = 35,
     InvalidRequest = 42,
     UnsupportedForMessageFormat = 43,
+    PolicyViolation = 44,
     OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
     TransactionalIdAuthorizationFailed = 53,
+    SecurityDisabled = 54,
     KafkaStorageError = 56,
     SaslAuthenticationFailed = 58,
+    ReassignmentInProgress = 60,
+    NonEmptyGroup = 68,
+    GroupIdNotFound = 69,
     FencedLeaderEpoch = 74,
     UnknownLeaderEpoch = 75,
+    OffsetNotAvailable = 78,
     MemberIdRequired = 79,
-    FencedInstanceId = 82,
+    PreferredLeaderNotAvailable = 80,
     GroupMaxSizeReached = 81,
+    FencedInstanceId = 82,
+    EligibleLeadersNotAvailable = 83,
+    ElectionNotNeeded = 84,
+    NoReassignmentInProgress = 85,
+    GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
     ThrottlingQuotaExceeded = 89,
+    UnknownTopicId = 100,
+    FencedMemberEpoch = 110,
+    UnreleasedInstanceId = 111,
+    UnsupportedAssignor = 112,
+    StaleMemberEpoch = 113,
+    MismatchedEndpointType = 114,
+    UnsupportedEndpointType = 115,
+    InvalidRegularExpression = 128,
 }
 
 #[cfg(test)]

@@ -12,9 +12,9 @@ use futures::future::join_all;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::{Assignment, MemberError};
 use pubsub_core::ids::GroupId;
-use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::{self, FindCoordinator, JoinGroup, Places, Positions};
+use pubsub_core::kafka::{Api, Code, HeadError};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -53,6 +53,21 @@ fn code_of(error: &GroupError) -> Code {
 }
 
 impl Conversation {
+    /// Begins one of this module's requests.
+    pub(super) fn group_request(&self, api: Api, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+        match api {
+            Api::FindCoordinator => self.find_coordinator(request, to, v),
+            Api::JoinGroup => self.join_group(request, to, v),
+            Api::SyncGroup => self.sync_group(request, to, v),
+            Api::Heartbeat => self.heartbeat(request, to, v),
+            Api::LeaveGroup => self.leave_group(request, to, v),
+            Api::OffsetCommit => self.offset_commit(request, to, v),
+            Api::OffsetFetch => self.offset_fetch(request, to, v),
+
+            _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
+        }
+    }
+
     pub(super) fn heartbeat(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let member = member(&groups::Member::read(request)?);
         let ((service, cx), is_member) = (self.caller(), Arc::clone(&self.is_member));

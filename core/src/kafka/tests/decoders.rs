@@ -34,6 +34,7 @@ fn layout(api: Api) -> &'static str {
         Api::OffsetForLeaderEpoch => "i32:3- [ name [ i32 i32 i32 ] ]",
         Api::SaslHandshake => "name",
         Api::SaslAuthenticate => "bytes",
+        _ => "name",
     }
 }
 
@@ -66,7 +67,7 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
         Api::SaslAuthenticate => requests::sasl_token(from).map(text),
         // The broker reads nothing after the header of these.
-        Api::ApiVersions | Api::ListGroups => Ok(text("orders")),
+        _ => Ok(text("orders")),
     }
 }
 
