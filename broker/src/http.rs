@@ -136,7 +136,7 @@ fn published_to(request: &Request) -> Option<String> {
 pub(crate) fn api(service: Service, origins: Origins) -> Api {
     let (cluster, access) = (service.cluster_id(), service.access().clone());
     let app = App::new(service);
-    let routes = Router::from(routes::all());
+    let routes = Router::from(openapi::all_routes());
     let routes = ui::routes().merge(routes.clone()).nest("/v1", routes).with_state(app.clone());
     let stamp = Stamp::new(app.id, cluster, app.requests.clone(), Some(access), app.memory.clone());
     // With named origins, each answer tells browsers of them.

@@ -3,6 +3,7 @@
 mod answers;
 pub(crate) mod parameters;
 
+use super::serve::App;
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
@@ -10,6 +11,7 @@ use pubsub_core::wire::error::ErrorCode;
 use serde_json::Value;
 use std::sync::LazyLock;
 use utoipa::OpenApi;
+use utoipa_axum::{router::OpenApiRouter, routes};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -24,8 +26,13 @@ use utoipa::OpenApi;
 )]
 struct Api;
 
+/// Returns the routes of the API, with those of its description.
+pub(super) fn all_routes() -> OpenApiRouter<App> {
+    super::routes::all().routes(routes!(document)).routes(routes!(page))
+}
+
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
-    let mut document = Api::openapi().merge_from(super::routes::all().into_openapi());
+    let mut document = Api::openapi().merge_from(all_routes().into_openapi());
     answers::complete(&mut document);
     document.to_pretty_json().expect("a document of strings and numbers")
 });

@@ -1,7 +1,7 @@
 //! The routes of the API. Each handler's annotation gives its method and path, to both the router and the API description.
 
 use super::serve::App;
-use super::{access, admin, backup, groups, openapi, ops, publish, read, work};
+use super::{access, admin, backup, groups, ops, publish, read, work};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -9,7 +9,7 @@ macro_rules! router {
     ($($($handler:ident)::+),* $(,)?) => { OpenApiRouter::new()$(.routes(routes!($($handler)::+)))* };
 }
 
-/// Returns every route with its description.
+/// Returns every route with its description, except those that serve the description.
 pub(super) fn all() -> OpenApiRouter<App> {
     let router = router![
         publish::publish,
@@ -65,8 +65,6 @@ pub(super) fn all() -> OpenApiRouter<App> {
         ops::livez,
         ops::readyz,
         ops::cluster_health,
-        openapi::document,
-        openapi::page,
     ];
     router.routes(admin::found_anew::routes())
 }
