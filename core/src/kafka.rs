@@ -4,6 +4,7 @@
 
 pub mod admin;
 pub mod answers;
+pub mod cluster;
 pub mod codec;
 pub mod groups;
 mod repeats;

@@ -1,0 +1,1 @@
+//! Requests that administer partitions and the cluster.
