@@ -1,0 +1,92 @@
+#!/usr/bin/env bash
+# Compares Pubsub with Apache Kafka, using real clients and programs. tests/README.md describes the tests.
+#
+#   differential [PATTERN]   runs the scenarios whose names match, and compares with Kafka's recorded results
+#   record [PATTERN]         runs them against Kafka, and records the results
+#   applications [PATTERN]   runs Kafka's tools, Streams, Connect, MirrorMaker 2 and older clients (a pattern of `pytest -k`)
+#
+# Packages come from wherever pip, Go and Maven are configured to get them, and are kept outside of the checkout.
+set -euo pipefail
+
+root=$(cd "$(dirname "$0")/.." && pwd)
+sources=$root/tests/kafka
+cache=${PUBSUB_CLIENTS_CACHE:-$HOME/.cache/pubsub/clients}
+mode=${1:-differential}
+pattern=${2:-}
+maven_plugin=org.apache.maven.plugins:maven-dependency-plugin:3.11.0
+
+fail() {
+    printf 'kafka-compatibility: %s\n' "$*" >&2
+    exit 1
+}
+
+# Prints a directory that an installer has filled. The name depends on the installer's input, so that each input is installed once
+# and several checkouts can share the cache.
+installed() {
+    local installer=$1 directory
+    directory=$cache/kafka-compatibility/$1-$({ declare -f "$installer" && cat "${@:2}" </dev/null; } | cksum | cut -d ' ' -f 1)
+    if [ ! -e "$directory/complete" ]; then
+        rm -rf "$directory"
+        mkdir -p "$directory"
+        "$installer" "$directory" >&2 || fail "could not install $installer"
+        touch "$directory/complete"
+    fi
+    printf '%s\n' "$directory"
+}
+
+maven() {
+    mvn --quiet --batch-mode -Dmaven.repo.local="$cache/maven" -f "$sources/differential/pom.xml" "$@"
+}
+
+client_jars() {
+    maven "$maven_plugin:copy-dependencies" -DoutputDirectory="$1"
+}
+
+all_jars() {
+    maven -Peverything "$maven_plugin:copy-dependencies" -DoutputDirectory="$1"
+}
+
+python_packages() {
+    "${PYTHON:-python3}" -m venv "$1" && "$1/bin/pip" install --quiet --disable-pip-version-check \
+        httpx==0.29.0 pytest==9.2.0 pytest-timeout==2.4.0 confluent-kafka==2.16.2 kafka-python==2.0.2
+}
+
+compile() {
+    javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path,-try -Werror -cp "$1/*" -d "$work" "${@:2}"
+}
+
+case $mode in
+differential | record | applications) ;;
+*) fail "unknown argument $mode: use differential, record or applications" ;;
+esac
+for program in javac mvn; do
+    command -v "$program" >/dev/null ||
+        fail "$program is missing: install Java 17 or newer and Maven, e.g. apt-get install default-jdk-headless maven"
+done
+if [ -z "${PUBSUB_PROGRAM:-}" ] && [ "$mode" != record ]; then
+    cargo build --manifest-path "$root/Cargo.toml" --quiet --workspace --bins
+    PUBSUB_PROGRAM=${CARGO_TARGET_DIR:-$root/target}/debug/pubsub
+fi
+# The brokers run in another directory.
+[[ ${PUBSUB_PROGRAM:-/} = /* ]] || PUBSUB_PROGRAM=$PWD/$PUBSUB_PROGRAM
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+python=$(installed python_packages)/bin/python
+if [ "$mode" = differential ]; then
+    KAFKA_JARS=$(installed client_jars "$sources/differential/pom.xml")
+else
+    KAFKA_JARS=$(installed all_jars "$sources/differential/pom.xml")
+fi
+export PUBSUB_PROGRAM KAFKA_JARS KAFKA_BUILT=$work PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$sources:$root/clients/python/tests:$root/clients/python/src
+
+if [ "$mode" = applications ]; then
+    compile "$KAFKA_JARS" "$sources"/applications/*.java
+    go=$("$root/scripts/go.sh")/go
+    (cd "$sources" && GOMODCACHE=$cache/go GOFLAGS=-modcacherw "$go" build -o "$work" ./segmentio)
+    "$python" -m pytest -v --tb=short --timeout 900 -W ignore -p no:cacheprovider -k "$pattern" "$sources"/applications/check_*.py
+else
+    compile "$KAFKA_JARS" "$sources"/differential/*.java
+    "$python" "$sources/differential/run.py" "$mode" "$pattern"
+fi

@@ -1,0 +1,113 @@
+"""The two systems that the compatibility tests compare: Apache Kafka and Pubsub, both on loopback."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+from cluster import Cluster, eventually, free_port
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import AdminClient
+
+#: These programs end before thorough compilation pays off.
+JAVA = [
+    "java",
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UseSerialGC",
+    "-Xmx1g",
+    "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+    "-cp",
+    f"{os.environ['KAFKA_BUILT']}:{os.environ['KAFKA_JARS']}/*",
+]
+
+
+class Pubsub(Cluster):
+    """Three brokers that create topics on demand, as Kafka does by default."""
+
+    def _start(self, name: str, command: str, environment: dict[str, str]) -> None:
+        # With the default timeouts, the load of many JVM threads on a small machine can cause a failover.
+        more = {"PUBSUB_KAFKA_AUTO_CREATE_TOPICS": "true", "PUBSUB_TIMEOUT_SCALE": "3"}
+        super()._start(name, command, {**environment, **more})
+
+    @property
+    def sasl(self) -> str:
+        """An address that accepts SASL."""
+        return self.kafka[0]
+
+
+class Kafka:
+    """Brokers with ids from 1, of which the first is also the controller."""
+
+    def __init__(self, brokers: int = 3) -> None:
+        self.directory = Path(tempfile.mkdtemp(prefix="pubsub-kafka-"))
+        self.kafka = [f"127.0.0.1:{free_port()}" for _ in range(brokers)]
+        self._sasl = [f"127.0.0.1:{free_port()}" for _ in range(brokers)]
+        self.sasl = self._sasl[0]
+        self._controller = f"127.0.0.1:{free_port()}"
+        self._running: list[subprocess.Popen[bytes]] = []
+        try:
+            for number in range(1, brokers + 1):
+                self._start(number)
+            eventually("Kafka has started", self._ready, 300)
+        except BaseException:
+            self.close()
+            raise
+
+    def _start(self, number: int) -> None:
+        replicas = len(self.kafka)
+        listeners = f"PLAINTEXT://{self.kafka[number - 1]},SASL_PLAINTEXT://{self._sasl[number - 1]}"
+        settings = {
+            "node.id": number,
+            "process.roles": "broker,controller" if number == 1 else "broker",
+            "controller.quorum.voters": f"1@{self._controller}",
+            "controller.listener.names": "CONTROLLER",
+            "listeners": listeners + (f",CONTROLLER://{self._controller}" if number == 1 else ""),
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "log.dirs": self.directory / str(number),
+            "sasl.enabled.mechanisms": "PLAIN",
+            "listener.name.sasl_plaintext.plain.sasl.jaas.config": (
+                'org.apache.kafka.common.security.plain.PlainLoginModule required user_any="secret";'
+            ),
+            # The durability that Pubsub has by default.
+            "default.replication.factor": replicas,
+            "min.insync.replicas": min(2, replicas),
+            "offsets.topic.replication.factor": replicas,
+            # The rest only saves time.
+            "offsets.topic.num.partitions": 3,
+            "transaction.state.log.num.partitions": 1,
+            "group.initial.rebalance.delay.ms": 0,
+            "group.consumer.heartbeat.interval.ms": 1000,
+            "group.consumer.min.heartbeat.interval.ms": 1000,
+        }
+        file = self.directory / f"{number}.properties"
+        file.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
+        with open(self.directory / f"{number}.log", "wb") as log:
+            format_storage = ["kafka.tools.StorageTool", "format", "-t", "cHVic3ViLWJlbmNoLTAwMQ", "-c", file]
+            subprocess.run([*JAVA, *format_storage], stdout=log, check=True)
+            self._running.append(subprocess.Popen([*JAVA, "kafka.Kafka", file], stdout=log, stderr=log))
+
+    def _ready(self) -> bool | None:
+        for number, process in enumerate(self._running, 1):
+            assert process.poll() is None, (self.directory / f"{number}.log").read_text()
+        try:
+            for address in self.kafka:
+                admin = AdminClient({"bootstrap.servers": address, "log_level": 0})
+                if len(admin.list_topics(timeout=2).brokers) < len(self.kafka):
+                    return None
+        except KafkaException:
+            return None
+        return True
+
+    def kill(self, number: int) -> None:
+        """Kill a broker (SIGKILL)."""
+        self._running[number - 1].kill()
+        self._running[number - 1].wait()
+
+    def close(self) -> None:
+        """Stop all brokers and remove their files."""
+        for number in range(1, len(self._running) + 1):
+            self.kill(number)
+        shutil.rmtree(self.directory, ignore_errors=True)
