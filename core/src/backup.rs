@@ -1,5 +1,6 @@
 //! What a backup exports from brokers and a restore imports: the messages, and the rules for accepting them.
 
+use crate::group::kafka::OFFSET_METADATA_BYTES_MAX;
 use crate::ids::{ConsumerId, GroupId, LeaderEpoch, Offset, Reader, TopicId, TopicPartition};
 use crate::later::records::{Entry, Wait, push_wait};
 use crate::limits::{
@@ -138,6 +139,9 @@ pub struct Progress {
     /// Jobs that have failed and will be delivered again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retries: Vec<JobRetry>,
+    /// The text that a Kafka client stored with the committed offset.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub metadata: String,
 }
 
 /// A job that has failed and will be delivered again.
@@ -184,6 +188,9 @@ impl Progress {
         }
         if self.retries.len() > WORK_OPEN_MAX {
             return Err(ImportError::TooMany { what: "retries", most: WORK_OPEN_MAX });
+        }
+        if self.metadata.len() > OFFSET_METADATA_BYTES_MAX {
+            return Err(ImportError::TooMany { what: "bytes of metadata", most: OFFSET_METADATA_BYTES_MAX });
         }
         let bounds = self.acknowledged.iter().flat_map(|(first, end)| [first, end]);
         if self.committed < -1 || !bounds.is_sorted_by(|one, next| one < next) {

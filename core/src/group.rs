@@ -6,6 +6,7 @@
 mod assignor;
 pub mod classic;
 pub mod coordinator;
+pub mod kafka;
 mod membership;
 mod positions;
 mod queue;
@@ -15,6 +16,7 @@ pub mod work;
 
 pub use crate::ids::Reader;
 use crate::ids::{ConsumerId, GroupId, TopicId};
+use kafka::{Annotation, MemberDetails, Operation, Outcome, Profile, Summary};
 use serde::{Deserialize, Serialize};
 use work::{SettingsChange, WorkRequest, Worked, WorkingOn};
 
@@ -57,6 +59,9 @@ pub enum GroupRequest {
         /// How long the member may be silent from now on, ms; as before, or as is usual, if it does not say.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         session_ms: Option<u64>,
+        /// Who a Kafka member is. Only from [`kafka::KAFKA_GROUPS_LEVEL`] on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        profile: Option<Profile>,
     },
     /// Gives a membership up.
     Leave {
@@ -92,11 +97,17 @@ pub enum GroupRequest {
         /// As in `Join`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         instance: Option<String>,
+        /// Set by Kafka clients, from [`kafka::KAFKA_GROUPS_LEVEL`] on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        annotation: Option<Annotation>,
     },
     /// Returns everything about one group.
     Describe {
         /// Which.
         group: GroupId,
+        /// Whether to include the members' [`MemberDetails`], which can be large.
+        #[serde(default)]
+        details: bool,
     },
     /// Returns the names of the groups that this coordinator has (one partition's share).
     List,
@@ -130,6 +141,13 @@ pub enum GroupRequest {
         /// Who, and how far.
         progress: crate::backup::Progress,
     },
+    /// A request of a Kafka client. Only from [`kafka::KAFKA_GROUPS_LEVEL`] on.
+    Kafka {
+        /// The group.
+        group: GroupId,
+        /// What to do.
+        operation: Operation,
+    },
 }
 
 impl GroupRequest {
@@ -142,6 +160,9 @@ impl GroupRequest {
             | Self::Configure { .. }
             | Self::Import { .. }
             | Self::Reset { .. } => true,
+            Self::Kafka { operation, .. } => {
+                matches!(operation, Operation::Leave(_) | Operation::DeleteOffsets(_))
+            }
             Self::Join { .. } | Self::Describe { .. } | Self::List | Self::Work(_) => false,
         }
     }
@@ -155,6 +176,7 @@ impl GroupRequest {
             Self::Leave { group, .. }
             | Self::Delete { group }
             | Self::Reset { group, .. }
+            | Self::Kafka { group, .. }
             | Self::Configure { group, .. } => Some(group),
             Self::Describe { .. } | Self::List => None,
         }
@@ -198,6 +220,14 @@ pub enum GroupReply {
     Listed {
         /// Names.
         groups: Vec<GroupId>,
+        /// Those that have members.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        active: Vec<(GroupId, Summary)>,
+    },
+    /// To `Kafka`.
+    Kafka {
+        /// The result.
+        outcome: Outcome,
     },
     /// To `Work`.
     Worked(Worked),
@@ -218,6 +248,12 @@ pub struct GroupDescription {
     /// Topics of which it takes single records.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub working_on: Vec<WorkingOn>,
+    /// What Kafka clients stored with their offsets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub annotations: Vec<(TopicId, u32, Annotation)>,
+    /// `None` without members, or from a coordinator of 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<Summary>,
 }
 
 /// One member of a group.
@@ -229,6 +265,9 @@ pub struct GroupMember {
     pub assigned: Vec<(TopicId, u32)>,
     /// Its session ends in this many ms.
     pub expires_in_ms: u64,
+    /// If they were asked for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub details: Option<MemberDetails>,
 }
 
 /// Why a coordinator did not do it.
@@ -273,6 +312,27 @@ pub enum GroupError {
          workers have acknowledged every record that they took"
     )]
     Works,
+    /// Kafka clients assign the group's work themselves.
+    #[error(
+        "the group's members are Kafka clients that assign partitions themselves, so other consumers \
+         cannot join it: use another group"
+    )]
+    ClientAssigned,
+    /// The Kafka member's session has ended, or it never joined.
+    #[error("the member is not in the group")]
+    UnknownMember,
+    /// The Kafka member must join again.
+    #[error("the group is rebalancing")]
+    Rebalancing,
+    /// The Kafka member has no assignor in common with the others.
+    #[error("the member's protocol type or assignors do not match those of the group")]
+    InconsistentProtocol,
+    /// A member of the consumer protocol commits a partition that is not its own in that epoch.
+    #[error("the partition is not assigned to the member in the given epoch")]
+    StaleEpoch,
+    /// A running member of the consumer protocol has this instance id.
+    #[error("another member of the group has this instance id")]
+    InstanceInUse,
     /// Another broker coordinates (or none yet): try again.
     #[error("the group's coordinator is not available yet")]
     Unavailable,

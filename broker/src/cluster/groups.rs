@@ -89,7 +89,9 @@ impl GroupsHandle {
 
     async fn list(&self) -> Answer {
         let image = self.control.images.borrow().clone().ok_or(GroupError::Unavailable)?;
-        let Some((_, topic)) = groups_topic(&image) else { return Ok(GroupReply::Listed { groups: vec![] }) };
+        let Some((_, topic)) = groups_topic(&image) else {
+            return Ok(GroupReply::Listed { groups: vec![], active: vec![] });
+        };
         // A list without the groups of a partition that nobody leads would say that they are gone.
         let leaders: Option<BTreeSet<BrokerId>> =
             topic.partitions.iter().map(|partition| partition.leader).collect();
@@ -145,13 +147,14 @@ impl GroupsHandle {
 
 /// Merges the lists of several coordinators.
 async fn listed(lists: impl Iterator<Item = impl Future<Output = Answer>>) -> Answer {
-    let mut names = BTreeSet::new();
+    let (mut names, mut all_active) = (BTreeSet::new(), Vec::new());
     for list in futures::future::try_join_all(lists).await? {
-        if let GroupReply::Listed { groups } = list {
+        if let GroupReply::Listed { groups, active } = list {
             names.extend(groups);
+            all_active.extend(active);
         }
     }
-    Ok(GroupReply::Listed { groups: names.into_iter().collect() })
+    Ok(GroupReply::Listed { groups: names.into_iter().collect(), active: all_active })
 }
 
 /// Returns what is known of a request whose response was lost.
@@ -169,7 +172,8 @@ fn reader_of(request: &GroupRequest) -> Reader {
     match request {
         GroupRequest::Join { reader, .. } | GroupRequest::Commit { reader, .. } => reader.clone(),
         GroupRequest::Leave { group, .. }
-        | GroupRequest::Describe { group }
+        | GroupRequest::Describe { group, .. }
+        | GroupRequest::Kafka { group, .. }
         | GroupRequest::Delete { group }
         | GroupRequest::Configure { group, .. }
         | GroupRequest::Reset { group, .. } => Reader::Group(group.clone()),

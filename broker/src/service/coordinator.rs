@@ -42,8 +42,19 @@ impl Identity {
         let (reader, consumer, instance) =
             (self.reader.clone(), self.consumer.clone(), self.instance.clone());
         let held = held.or(self.member_epoch.map(|member_epoch| Held { member_epoch, owned: None }));
-        let (topic, partitions, session_ms) = (topic.id, topic.partitions(), None);
-        GroupRequest::Join { reader, consumer, topic, partitions, standby, held, anew, instance, session_ms }
+        let (topic, partitions, session_ms, profile) = (topic.id, topic.partitions(), None, None);
+        GroupRequest::Join {
+            reader,
+            consumer,
+            topic,
+            partitions,
+            standby,
+            held,
+            anew,
+            instance,
+            session_ms,
+            profile,
+        }
     }
 }
 
@@ -117,7 +128,7 @@ pub(super) fn patience() -> Instant {
 impl Service {
     /// Asks a group's coordinator for its state.
     pub(super) async fn describe_group(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
-        match self.group(GroupRequest::Describe { group: group.clone() }, patience()).await? {
+        match self.group(GroupRequest::Describe { group: group.clone(), details: false }, patience()).await? {
             GroupReply::Described(description) => Ok(description),
             _ => Err(unexpected_reply()),
         }

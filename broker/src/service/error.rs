@@ -256,7 +256,7 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             ServiceError::new(ErrorCode::GroupBusy, detail).retry_after_ms(1_000)
         }
         GroupError::Full => ServiceError::new(ErrorCode::GroupBusy, text).retry_after_ms(1_000),
-        GroupError::Fenced => {
+        GroupError::Fenced | GroupError::UnknownMember | GroupError::Rebalancing | GroupError::StaleEpoch => {
             ServiceError::new(ErrorCode::MemberFenced, format!("{text}; poll or subscribe again"))
         }
         GroupError::TakenOver => {
@@ -277,7 +277,11 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
             ServiceError::new(ErrorCode::GroupNotEmpty, format!("{text}; stop them first"))
         }
         GroupError::ConsumerRequired => consumer_required(),
-        GroupError::Polls | GroupError::Works => ServiceError::new(ErrorCode::Conflict, text),
+        GroupError::Polls
+        | GroupError::Works
+        | GroupError::ClientAssigned
+        | GroupError::InconsistentProtocol
+        | GroupError::InstanceInUse => ServiceError::new(ErrorCode::Conflict, text),
         GroupError::Unavailable => unavailable(text),
         GroupError::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),
     }

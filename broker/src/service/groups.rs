@@ -123,6 +123,7 @@ pub(crate) async fn commit(
         member_epoch: request.member_epoch,
         again: false,
         instance,
+        annotation: None,
     };
     let GroupReply::Committed { offset: committed } = service.group(commit, patience()).await? else {
         return Err(unexpected_reply());
@@ -187,7 +188,7 @@ pub(crate) fn group_id(text: String) -> ServiceResult<GroupId> {
 
 /// Lists the groups that the caller may use.
 pub(crate) async fn list(service: &Service, cx: &Context) -> ServiceResult<GroupList> {
-    let GroupReply::Listed { mut groups } = service.group(GroupRequest::List, patience()).await? else {
+    let GroupReply::Listed { mut groups, .. } = service.group(GroupRequest::List, patience()).await? else {
         return Err(unexpected_reply());
     };
     groups.retain(|group| cx.lists_group(group.as_str()));

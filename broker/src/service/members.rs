@@ -1,29 +1,56 @@
 //! Group members that keep a generation, and hear of a new assignment through their heartbeat, as Kafka's do. They retry by
 //! themselves.
 
+mod admin;
+mod rebalance;
+mod subscribers;
+
+pub(crate) use pubsub_core::kafka::groups::Subscriptions;
+
 use crate::cluster::groups::coordinator;
 use crate::cluster::groups::members::ask;
 use crate::service::Service;
 use crate::service::context::Context;
+use crate::service::coordinator::patience;
 use crate::service::error::ServiceError;
-use pubsub_core::control::image::Image;
-use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Reply, Request, Subscribed};
+use crate::service::topics::Topic;
+use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed};
 use pubsub_core::group::coordinator::partition_of;
-use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest, Reader};
-use pubsub_core::ids::{BrokerId, ConsumerId, GroupId};
+use pubsub_core::group::kafka::{
+    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome,
+};
+use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
+use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
 use pubsub_core::wire::error::ErrorCode;
-use std::sync::Arc;
 
 /// Why a member's request was refused.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Refused {
-    /// The caller may not use the group.
+    #[error("the client may not use this group")]
     Forbidden,
-    /// No group can have this name.
+    #[error("a group id has 1 to 255 bytes, without control characters")]
     InvalidGroup,
     /// The caller may not read a topic, or it does not exist.
+    #[error("{0}")]
     Topic(ServiceError),
+    #[error("the metadata of an offset has at most {OFFSET_METADATA_BYTES_MAX} bytes")]
+    MetadataTooLarge,
+    #[error("{0}")]
+    Pattern(String),
+    #[error("the group is reading the topic")]
+    Subscribed,
+    #[error("{0}")]
     Member(MemberError),
+}
+
+impl Refused {
+    /// A member that the coordinator assigns to, and that this broker does not know, keeps its partitions by joining again.
+    pub(crate) fn rejoin_if_assigned_to(self) -> Self {
+        match self {
+            Self::Member(MemberError::Coordinator(GroupError::Polls)) => MemberError::Rejoin.into(),
+            other => other,
+        }
+    }
 }
 
 impl From<MemberError> for Refused {
@@ -60,33 +87,65 @@ impl Service {
         coordinator(&*self.broker.image()?, partition_of(&Reader::Group(group)))
     }
 
-    /// Joins the topics that exist, each with the partitions that the member still reads, and returns its new generation.
+    /// Returns whether coordinators understand [`Operation`]s, profiles and annotations.
+    pub(crate) fn has_kafka_groups(&self) -> bool {
+        self.reaches(KAFKA_GROUPS_LEVEL)
+    }
+
+    /// As [`Service::has_kafka_groups`], and waits a moment in a new cluster.
+    pub(crate) async fn await_kafka_groups(&self) -> bool {
+        self.await_level(KAFKA_GROUPS_LEVEL, patience()).await
+    }
+
+    /// Sends an operation that needs the permission to use the group.
+    async fn coordinate(&self, cx: &Context, group: &str, operation: Operation) -> Result<Outcome, Refused> {
+        Ok(self.send_operation(authorized_group(cx, group)?, operation).await?)
+    }
+
+    /// During an upgrade this fails as if the coordinator were away, so that clients retry until it is over.
+    async fn send_operation(&self, group: GroupId, operation: Operation) -> Result<Outcome, GroupError> {
+        if !self.await_kafka_groups().await {
+            return Err(GroupError::Unavailable);
+        }
+        match ask(&self.broker, GroupRequest::Kafka { group, operation }).await? {
+            GroupReply::Kafka { outcome } => Ok(outcome),
+            _ => Err(GroupError::Unavailable),
+        }
+    }
+
+    /// Returns a topic that a member subscribes to, if it exists.
+    fn subscribed_topic(&self, cx: &Context, name: &str) -> Result<Option<Topic>, Refused> {
+        match self.topic_to_read(cx, name) {
+            Ok(topic) => Ok(Some(topic)),
+            Err(error) if error.code() == ErrorCode::TopicNotFound => Ok(None),
+            Err(error) if error.code() == ErrorCode::Unavailable => Err(GroupError::Unavailable.into()),
+            Err(error) => Err(Refused::Topic(error)),
+        }
+    }
+
+    /// Joins the topics that exist, lets the coordinator assign their partitions, and returns the member's new generation.
     pub(crate) async fn join(
         &self,
         cx: &Context,
-        member: &Member,
-        protocol: String,
-        topics: Vec<(String, Vec<u32>)>,
-        session_ms: u64,
+        group: &str,
+        join: &Join,
+        topics: Subscriptions,
     ) -> Result<i32, Refused> {
-        let id = member.authorized(cx).map_err(|refused| match refused {
-            Refused::Member(_) => Refused::InvalidGroup,
-            forbidden => forbidden,
-        })?;
-        let mut subscribed = Vec::new();
+        let member = (authorized_group(cx, group)?, join.profile.id.clone());
+        let (mut subscribed, mut missing) = (Vec::new(), Vec::new());
         for (name, owned) in topics {
-            match self.topic_to_read(cx, &name) {
-                Ok(topic) => subscribed.push(Subscribed { name: topic.name, topic: topic.id, owned }),
-                Err(error) if error.code() == ErrorCode::TopicNotFound => {}
-                Err(error) if error.code() == ErrorCode::Unavailable => {
-                    return Err(GroupError::Unavailable.into());
-                }
-                Err(error) => return Err(Refused::Topic(error)),
+            match self.subscribed_topic(cx, &name)? {
+                Some(topic) => subscribed.push(Subscribed { name: topic.name, topic: topic.id, owned }),
+                None => missing.extend(TopicName::try_from(name)),
             }
         }
+        let profile = self.has_kafka_groups().then(|| join.profile.clone());
+        let options =
+            Options { is_new: join.is_new, rebalance_ms: Some(join.rebalance_ms), missing, profile };
+        let (protocol, session_ms) = (join.profile.assignor.clone(), join.session_ms);
         match self
             .members
-            .request(Request::Join { member: id, protocol, topics: subscribed, session_ms })
+            .request(Request::Join { member, protocol, topics: subscribed, session_ms, options })
             .await?
         {
             Reply::Joined(generation) => Ok(generation),
@@ -101,20 +160,35 @@ impl Service {
     }
 
     pub(crate) async fn heartbeat(&self, cx: &Context, member: &Member) -> Result<(), Refused> {
-        let id = member.authorized(cx)?;
-        if let Ok(assignment) = self.members.assignment(id.clone(), member.generation).await {
-            may_keep(cx, &assignment)?;
-        }
-        self.members.request(Request::Heartbeat { member: id, generation: member.generation }).await?;
-        Ok(())
+        let (id, generation) = (member.authorized(cx)?, member.generation);
+        let missing = match self.members.assignment(id.clone(), generation).await {
+            Ok(assignment) => may_keep(cx, &assignment).map(|()| assignment.missing)?,
+            Err(MemberError::Unknown) if self.has_kafka_groups() => {
+                let outcome =
+                    self.coordinate(cx, &member.group, Operation::Heartbeat(id.1, generation)).await;
+                return outcome.map(drop).map_err(Refused::rejoin_if_assigned_to);
+            }
+            Err(_) => Vec::new(),
+        };
+        self.members.request(Request::Heartbeat { member: id, generation }).await?;
+        // No member leads the group, so none would notice a new topic.
+        let has_appeared = missing.iter().any(|name| self.topic_to_read(cx, name.as_str()).is_ok());
+        if has_appeared { Err(MemberError::Rejoin.into()) } else { Ok(()) }
     }
 
-    pub(crate) async fn leave(&self, cx: &Context, group: &str, names: &[String]) -> Result<(), Refused> {
-        cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
-        for name in names {
-            let member = Member { group: group.to_owned(), name: name.clone(), generation: -1 };
-            self.members.request(Request::Leave { member: member.authorized(cx)? }).await?;
+    /// Removes a member of any kind. Its name is its id or its instance id.
+    pub(crate) async fn leave(&self, cx: &Context, member: &Member) -> Result<(), Refused> {
+        let id = member.authorized(cx)?;
+        if self.has_kafka_groups() {
+            let is_known_here = self.members.assignment(id.clone(), 0).await != Err(MemberError::Unknown);
+            match self.coordinate(cx, &member.group, Operation::Leave(id.1.clone())).await {
+                // The coordinator does not know a member whose topics are all missing.
+                Ok(_) | Err(Refused::Member(MemberError::Coordinator(GroupError::UnknownMember)))
+                    if is_known_here => {}
+                outcome => return outcome.map(drop),
+            }
         }
+        self.members.request(Request::Leave { member: id }).await?;
         Ok(())
     }
 
@@ -123,16 +197,27 @@ impl Service {
         &self,
         cx: &Context,
         member: &Member,
-        offsets: &[(&str, u32, i64)],
+        offsets: &[(&str, u32, i64, &Annotation)],
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
         let group = authorized_group(cx, &member.group)?;
-        let (mut results, mut allowed) = (Vec::new(), Vec::new());
-        for (name, partition, next) in offsets {
+        let (mut results, mut allowed, mut annotations) = (Vec::new(), Vec::new(), Vec::new());
+        let is_annotated = self.has_kafka_groups();
+        for (name, partition, next, annotation) in offsets {
             let at = self.topic_to_read(cx, name).and_then(|topic| topic.partition(*partition));
-            results.push(at.map(|at| allowed.push((at, *next))).map_err(Refused::Topic));
+            results.push(match at {
+                Err(error) => Err(Refused::Topic(error)),
+                Ok(_) if annotation.metadata.len() > OFFSET_METADATA_BYTES_MAX => {
+                    Err(Refused::MetadataTooLarge)
+                }
+                Ok(at) => {
+                    allowed.push((at, *next));
+                    annotations.extend(is_annotated.then(|| (*annotation).clone()));
+                    Ok(())
+                }
+            });
         }
-        let consumer = ConsumerId::try_from(member.name.as_str()).ok();
-        let commit = Request::Commit { group, consumer, generation: member.generation, offsets: allowed };
+        let (consumer, generation) = (ConsumerId::try_from(member.name.as_str()).ok(), member.generation);
+        let commit = Request::Commit { group, consumer, generation, offsets: allowed, annotations };
         let committed = match self.members.request(commit).await {
             Ok(Reply::Committed(committed)) => committed,
             _ => vec![Err(GroupError::Unknown); results.len()],
@@ -141,25 +226,6 @@ impl Service {
             *result = committed.map_err(Refused::from);
         }
         Ok(results)
-    }
-
-    /// Returns a group, if it exists, without the topics that the caller may not see; and an image that has the others.
-    pub(crate) async fn group_state(
-        &self,
-        cx: &Context,
-        group: &str,
-    ) -> Result<(Option<GroupDescription>, Arc<Image>), Refused> {
-        let group = authorized_group(cx, group)?;
-        let image = self.broker.image().ok_or(GroupError::Unavailable)?;
-        match ask(&self.broker, GroupRequest::Describe { group }).await {
-            Ok(GroupReply::Described(mut described)) => {
-                cx.hide_unseen(&mut described, &image);
-                Ok((Some(described), image))
-            }
-            Err(GroupError::NotFound) => Ok((None, image)),
-            Ok(_) => Err(GroupError::Unavailable.into()),
-            Err(error) => Err(error.into()),
-        }
     }
 }
 

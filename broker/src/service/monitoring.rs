@@ -183,12 +183,12 @@ impl Monitor<'_> {
         let until = Instant::now() + GROUPS_WAIT;
         let (mut leases, now) =
             (BTreeMap::new(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
-        let Ok(GroupReply::Listed { groups }) = self.0.broker.group(GroupRequest::List, until).await else {
+        let Ok(GroupReply::Listed { groups, .. }) = self.0.broker.group(GroupRequest::List, until).await else {
             return leases;
         };
         let Some(image) = self.0.broker.image() else { return leases };
         let looks = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
-            let request = GroupRequest::Describe { group: group.clone() };
+            let request = GroupRequest::Describe { group: group.clone(), details: false };
             (group, self.0.broker.group(request, until).await)
         });
         for (group, outcome) in futures::future::join_all(looks).await {

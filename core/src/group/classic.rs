@@ -4,6 +4,7 @@
 //! has one membership per topic, and assigns the partitions. This machine translates between the two. Its state is not replicated:
 //! a broker that does not know a member makes it join again, and the member keeps its partitions.
 
+use super::kafka::{Annotation, Profile, split};
 use super::{GroupError, GroupReply, GroupRequest, Held, Reader};
 use crate::Mono;
 use crate::control::Ticket;
@@ -16,7 +17,7 @@ const REMEMBERED_MS_MIN: u64 = 60_000;
 /// Most members that a broker remembers. Beyond it, the one that would expire first has to join again.
 const MEMBERS_MAX: usize = 50_000;
 
-/// A member's group and name.
+/// A member's group and id. The coordinator knows a static member by the instance id in it; see [`split`].
 pub type MemberId = (GroupId, ConsumerId);
 
 /// A topic that a joining member subscribes to.
@@ -28,6 +29,19 @@ pub struct Subscribed {
     pub topic: TopicId,
     /// The partitions that the member keeps reading while it joins.
     pub owned: Vec<u32>,
+}
+
+/// The optional parts of a join.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Whether the member's id has just been created. Only then does a static member replace another process.
+    pub is_new: bool,
+    /// How long it may take to join again once it is told to, ms.
+    pub rebalance_ms: Option<u64>,
+    /// Topics that it subscribes to and that do not exist.
+    pub missing: Vec<TopicName>,
+    /// For the coordinator, if that can store it.
+    pub profile: Option<Profile>,
 }
 
 /// What a member asks for.
@@ -44,6 +58,8 @@ pub enum Request {
         topics: Vec<Subscribed>,
         /// Its session timeout, ms.
         session_ms: u64,
+        /// The rest.
+        options: Options,
     },
     /// Renews the member's sessions, and fails with [`MemberError::Rejoin`] if its partitions are to change.
     Heartbeat {
@@ -67,6 +83,8 @@ pub enum Request {
         generation: i32,
         /// The next offset to read in each partition.
         offsets: Vec<(TopicPartition, i64)>,
+        /// One for each offset, or none if the coordinator cannot store them.
+        annotations: Vec<Annotation>,
     },
 }
 
@@ -107,6 +125,8 @@ pub struct Assignment {
     pub protocol: String,
     /// Every topic that it subscribes to, with its partitions.
     pub topics: Vec<(TopicName, Vec<u32>)>,
+    /// As in its [`Options`].
+    pub missing: Vec<TopicName>,
 }
 
 /// Identifies one request to the coordinator.
@@ -151,6 +171,9 @@ struct Member {
     epoch: u64,
     protocol: String,
     shares: Vec<Share>,
+    options: Options,
+    /// When it must have joined again.
+    rejoin_by: Option<Mono>,
     remembered_ms: u64,
     expires: Mono,
 }
@@ -183,7 +206,7 @@ impl Members {
     ) -> Vec<Action> {
         self.expire(now);
         match input {
-            Input::Request(ticket, request) => match self.calls(&request, partitions) {
+            Input::Request(ticket, request) => match self.calls(now, &request, partitions) {
                 Ok(calls) => self.begin(now, ticket, request, calls),
                 Err(error) => vec![Action::Reply(ticket, Err(error))],
             },
@@ -201,17 +224,19 @@ impl Members {
             return Err(MemberError::Rejoin);
         }
         let topics = member.shares.iter().map(|it| (it.subscribed.name.clone(), it.partitions.clone()));
-        Ok(Assignment { protocol: member.protocol.clone(), topics: topics.collect() })
+        let (protocol, missing) = (member.protocol.clone(), member.options.missing.clone());
+        Ok(Assignment { protocol, topics: topics.collect(), missing })
     }
 
     /// Returns what the coordinator must be asked. A join's calls begin with those for its topics, in their order.
     fn calls(
         &mut self,
+        now: Mono,
         request: &Request,
         partitions: impl Fn(TopicId) -> Option<u32>,
     ) -> Result<Vec<GroupRequest>, MemberError> {
         match request {
-            Request::Join { member, topics, session_ms, .. } => {
+            Request::Join { member, topics, session_ms, options, .. } => {
                 let shares = self.members.get(member).into_iter().flat_map(|known| &known.shares);
                 let mut before: BTreeMap<_, _> = shares.map(|it| (it.subscribed.topic, it.epoch)).collect();
                 let mut calls = Vec::new();
@@ -220,10 +245,9 @@ impl Members {
                     let held = |member_epoch| Held { member_epoch, owned: Some(owned.clone()) };
                     calls.push(join(
                         member,
-                        *topic,
-                        count,
+                        (*topic, count),
                         before.remove(topic).map(held),
-                        Some(*session_ms),
+                        Some((*session_ms, options)),
                     ));
                 }
                 calls.extend(before.into_keys().map(|topic| leave(member, Some(topic))));
@@ -234,12 +258,16 @@ impl Members {
                 if known.generation() != *generation {
                     return Err(MemberError::StaleGeneration);
                 }
+                // Its session ends unless it joins again, and others get the partitions that it was to give up.
+                if known.rejoin_by.is_some_and(|deadline| now >= deadline) {
+                    return Err(MemberError::Unknown);
+                }
                 let renew = |share: &Share| {
                     let topic = share.subscribed.topic;
                     let count = partitions(topic).ok_or(MemberError::Rejoin)?;
                     let owned = share.partitions.iter().copied().chain(share.revoked()).collect();
                     let held = Held { member_epoch: share.epoch, owned: Some(owned) };
-                    Ok(join(member, topic, count, Some(held), None))
+                    Ok(join(member, (topic, count), Some(held), None))
                 };
                 known.shares.iter().map(renew).collect()
             }
@@ -247,12 +275,13 @@ impl Members {
                 self.forget(member);
                 Ok(vec![leave(member, None)])
             }
-            Request::Commit { group, consumer, generation, offsets } => {
+            Request::Commit { group, consumer, generation, offsets, annotations } => {
                 // The generation fences the commit, also at a broker that does not know the member.
                 let known = consumer.clone().and_then(|name| self.members.get(&(group.clone(), name)));
                 let epoch = known.filter(|known| known.generation() == *generation).map(|known| known.epoch);
                 let member_epoch = epoch.or(u64::try_from(*generation).ok()).filter(|epoch| *epoch > 0);
-                let commit = |(place, next): &(TopicPartition, i64)| GroupRequest::Commit {
+                let (consumer, instance) = consumer.as_ref().map(split).unzip();
+                let commit = |(index, (place, next)): (usize, &(TopicPartition, i64))| GroupRequest::Commit {
                     reader: Reader::Group(group.clone()),
                     consumer: consumer.clone(),
                     topic: place.topic,
@@ -260,9 +289,10 @@ impl Members {
                     offset: next.saturating_sub(1).max(-1),
                     member_epoch,
                     again: false,
-                    instance: None,
+                    instance: instance.clone().flatten(),
+                    annotation: annotations.get(index).cloned(),
                 };
-                Ok(offsets.iter().map(commit).collect())
+                Ok(offsets.iter().enumerate().map(commit).collect())
             }
         }
     }
@@ -292,9 +322,10 @@ impl Members {
         let pending = self.pending.get_mut(&call.ticket.0)?;
         let asked = pending.calls.get_mut(call.index)?;
         // A joining member whose session has ended starts over under its name, unless it still reads: others may have read on.
-        if let (Request::Join { .. }, GroupRequest::Join { held, anew, .. }) = (&pending.request, &mut *asked)
-            && matches!(result, Err(GroupError::Fenced | GroupError::TakenOver))
-            && held.take_if(|held| held.owned.as_ref().is_none_or(Vec::is_empty)).is_some()
+        if let (Request::Join { .. }, GroupRequest::Join { held, anew: anew @ false, .. }) =
+            (&pending.request, &mut *asked)
+            && result == Err(GroupError::Fenced)
+            && held.as_ref().is_some_and(|held| held.owned.as_ref().is_none_or(Vec::is_empty))
         {
             *anew = true;
             return Some(Action::Ask(call, asked.clone()));
@@ -308,15 +339,14 @@ impl Members {
     }
 
     fn finish(&mut self, now: Mono, ticket: Ticket, pending: Pending) -> Result<Reply, MemberError> {
-        let is_fenced =
-            pending.results.values().any(|it| matches!(it, Err(GroupError::Fenced | GroupError::TakenOver)));
+        let is_fenced = pending.results.values().any(|result| *result == Err(GroupError::Fenced));
         let mut results = pending.results.into_values();
         match pending.request {
             Request::Join { member, .. } if is_fenced => {
                 self.forget(&member);
                 Err(MemberError::Unknown)
             }
-            Request::Join { member, protocol, topics, session_ms } => {
+            Request::Join { member, protocol, topics, session_ms, options } => {
                 // The results of leaving other topics do not matter: those sessions also end by themselves.
                 let share = |(subscribed, result)| {
                     joined(result).map(|(epoch, partitions)| Share { subscribed, epoch, partitions })
@@ -324,7 +354,17 @@ impl Members {
                 let shares = topics.into_iter().zip(results).map(share).collect::<Result<Vec<_>, _>>()?;
                 let epoch = shares.iter().map(|share| share.epoch).max().unwrap_or_default();
                 let remembered_ms = session_ms.clamp(REMEMBERED_MS_MIN, GROUP_SESSION_MS_MAX);
-                let known = Member { joined_by: ticket, epoch, protocol, shares, remembered_ms, expires: 0 };
+                let (joined_by, rejoin_by) = (ticket, None);
+                let known = Member {
+                    joined_by,
+                    epoch,
+                    protocol,
+                    shares,
+                    options,
+                    rejoin_by,
+                    remembered_ms,
+                    expires: 0,
+                };
                 let generation = known.generation();
                 self.forget(&member);
                 self.remember(now, member, known);
@@ -334,8 +374,10 @@ impl Members {
                 if self.members.get(&member).map(|known| known.joined_by) != pending.joined_by {
                     return Err(MemberError::Rejoin);
                 }
-                let known = self.forget(&member).ok_or(MemberError::Rejoin)?;
+                let mut known = self.forget(&member).ok_or(MemberError::Rejoin)?;
                 let renewed = known.check(results);
+                let timeout = known.options.rebalance_ms.filter(|_| renewed == Err(MemberError::Rejoin));
+                known.rejoin_by = timeout.map(|timeout| known.rejoin_by.unwrap_or(now + timeout));
                 self.remember(now, member, known);
                 renewed
             }
@@ -382,7 +424,8 @@ impl Member {
         let mut outcome = Ok(Reply::Done);
         for (share, result) in self.shares.iter().zip(results) {
             match joined(result) {
-                Err(GroupError::Fenced | GroupError::TakenOver) => return Err(MemberError::Unknown),
+                Err(GroupError::Fenced) => return Err(MemberError::Unknown),
+                Err(GroupError::TakenOver) => return Err(GroupError::TakenOver.into()),
                 Err(error) => outcome = Err(error.into()),
                 Ok((_, partitions)) if partitions != share.partitions || share.revoked().next().is_some() => {
                     outcome = outcome.and(Err(MemberError::Rejoin));
@@ -403,27 +446,30 @@ impl Share {
 
 /// Returns the request that renews a membership, or without `held` starts one under the member's name.
 fn join(
-    (group, consumer): &MemberId,
-    topic: TopicId,
-    partitions: u32,
+    (group, id): &MemberId,
+    (topic, partitions): (TopicId, u32),
     held: Option<Held>,
-    session_ms: Option<u64>,
+    joining: Option<(u64, &Options)>,
 ) -> GroupRequest {
+    let ((consumer, instance), (session_ms, options)) = (split(id), joining.unzip());
+    // A request that holds something does not take a name from another process.
+    let is_bound = instance.is_some() && options.is_some_and(|options| !options.is_new);
     GroupRequest::Join {
         reader: Reader::Group(group.clone()),
-        consumer: Some(consumer.clone()),
+        consumer: Some(consumer),
         topic,
         partitions,
         standby: true,
         anew: held.is_none(),
-        held,
-        instance: None,
+        held: held.or(is_bound.then_some(Held { member_epoch: 0, owned: None })),
+        instance,
         session_ms,
+        profile: options.and_then(|options| options.profile.clone()),
     }
 }
 
-fn leave((group, consumer): &MemberId, topic: Option<TopicId>) -> GroupRequest {
-    GroupRequest::Leave { group: group.clone(), consumer: consumer.clone(), topic, member_epoch: None }
+fn leave((group, id): &MemberId, topic: Option<TopicId>) -> GroupRequest {
+    GroupRequest::Leave { group: group.clone(), consumer: split(id).0, topic, member_epoch: None }
 }
 
 /// Returns the epoch and partitions of a response to [`join`].

@@ -8,10 +8,12 @@
 
 mod compaction;
 mod expiry;
+mod kafka;
 mod places;
 mod requests;
 mod work;
 
+use super::kafka::rebalance;
 use super::membership::Membership;
 use super::positions::Positions;
 use super::records::{self, Finished, Key, Position, Record};
@@ -151,6 +153,8 @@ pub struct Groups {
     epochs: u64,
     /// Groups that have members.
     groups: BTreeMap<GroupId, Membership>,
+    /// Groups whose members assign the work themselves. No group is in both maps.
+    rebalances: BTreeMap<GroupId, rebalance::Group>,
     positions: Positions,
     work: Work,
     expiry: expiry::Expiry,
@@ -204,6 +208,7 @@ impl Groups {
                 Err(_) => false,
             },
             Some(Key::Group(group)) => self.replay_group(group, value),
+            Some(key @ (Key::Rebalance(_) | Key::Member(..))) => self.replay_rebalance(key, value),
             Some(Key::Position(position)) => match value.map(serde_json::from_slice::<Finished>) {
                 Some(Ok(finished)) => self.positions.replay(position, Some(finished)),
                 Some(Err(_)) => false,
@@ -213,7 +218,7 @@ impl Groups {
                 match value.map(serde_json::from_slice).transpose() {
                     Ok(changes) => {
                         let done = self.work.replay((group.clone(), topic), partition, changes, age_ms);
-                        let finished = done.map(|offset| Finished { offset, member_epoch: 0, by: None });
+                        let finished = done.map(Finished::at);
                         let position = Position(Reader::Group(group), topic, partition);
                         finished.is_none_or(|finished| self.positions.replay(position, Some(finished)))
                     }
@@ -266,6 +271,7 @@ impl Groups {
     pub fn begin(&mut self, now: Mono) {
         self.swept = now;
         self.work.begin(now);
+        self.rebalances.values_mut().for_each(|group| group.begin(now));
         self.log.opened(&self.snapshot(now));
         if !self.without(Weakening::SessionsOfBefore) {
             self.groups.values_mut().for_each(|membership| membership.restart_sessions(now));
@@ -375,13 +381,29 @@ impl Groups {
         if now >= self.swept + GROUP_SESSION_MS {
             self.swept = now;
             self.groups.values_mut().for_each(|membership| membership.expire(now, &mut self.epochs));
+            self.rebalances.values_mut().for_each(|group| group.expire(now));
             self.note_changes();
         }
+    }
+
+    /// Ends the sessions of one group that are over. Afterwards the group is in a map only if it has members.
+    fn expire_members(&mut self, now: Mono, group: &GroupId) {
+        if let Some(membership) = self.groups.get_mut(group) {
+            membership.expire(now, &mut self.epochs);
+        }
+        if let Some(rebalance) = self.rebalances.get_mut(group) {
+            rebalance.expire(now);
+        }
+        self.note_change(group);
     }
 
     /// Writes down every group that changed, and forgets those without members.
     fn note_changes(&mut self) {
         let next = &mut self.next;
+        self.rebalances.retain(|group, rebalance| {
+            next.records.extend(rebalance.take_changes(group));
+            !rebalance.is_empty()
+        });
         self.groups.retain(|group, membership| {
             if std::mem::take(&mut membership.changed) {
                 next.records
@@ -393,6 +415,12 @@ impl Groups {
 
     /// As [`Self::note_changes`], of one group.
     fn note_change(&mut self, group: &GroupId) {
+        if let Some(rebalance) = self.rebalances.get_mut(group) {
+            self.next.records.extend(rebalance.take_changes(group));
+            if rebalance.is_empty() {
+                self.rebalances.remove(group);
+            }
+        }
         let Some(membership) = self.groups.get_mut(group) else { return };
         let live = !membership.is_empty();
         if std::mem::take(&mut membership.changed) {

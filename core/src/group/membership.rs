@@ -3,7 +3,12 @@
 //! Every change of members or partitions begins a new epoch with a new target. A partition goes to the member that it is
 //! meant for only once the one that has it gave it up, or its session ended (G1). Source: KIP-848.
 
+mod describe;
+mod spread;
+pub(super) mod subscribers;
+
 use super::assignor::assign;
+use super::kafka::Profile;
 use super::{GroupError, Held};
 use crate::Mono;
 use crate::ids::{ConsumerId, TopicId};
@@ -12,6 +17,7 @@ use crate::limits::{
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use subscribers::Subscriber;
 
 /// A group that has members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,9 +26,27 @@ pub(super) struct Membership {
     #[serde(rename = "group_epoch")]
     pub(super) epoch: u64,
     pub(super) topics: BTreeMap<TopicId, Sharing>,
+    /// The members that are Kafka clients.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    kafka: BTreeMap<ConsumerId, KafkaMember>,
     /// Whether the record of this group is older than this.
     #[serde(skip)]
     pub(super) changed: bool,
+}
+
+/// What a Kafka client has once for all its topics.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct KafkaMember {
+    profile: Profile,
+    /// With the consumer protocol. Such a member may have no topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    subscriber: Option<Subscriber>,
+}
+
+impl KafkaMember {
+    fn stored(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain data")
+    }
 }
 
 /// The members that share one topic.
@@ -63,6 +87,7 @@ pub(super) struct Joining<'a> {
     pub(super) anew: bool,
     pub(super) instance: Option<&'a str>,
     pub(super) session_ms: Option<u64>,
+    pub(super) profile: Option<&'a Profile>,
 }
 
 impl Member {
@@ -74,18 +99,34 @@ impl Member {
 impl Membership {
     /// Whether nobody is left.
     pub(super) fn is_empty(&self) -> bool {
-        self.topics.is_empty()
+        self.topics.is_empty() && self.kafka.is_empty()
+    }
+
+    /// Returns whether a member has this name.
+    pub(super) fn has(&self, name: &ConsumerId) -> bool {
+        self.kafka.contains_key(name)
+            || self.topics.values().any(|sharing| sharing.members.contains_key(name))
+    }
+
+    /// Returns the size of its record.
+    fn bytes(&self) -> usize {
+        serde_json::to_vec(self).expect("plain data").len()
     }
 
     /// Gives every member a fresh session.
     pub(super) fn restart_sessions(&mut self, now: Mono) {
         let members = self.topics.values_mut().flat_map(|sharing| sharing.members.values_mut());
         members.for_each(|member| member.renew(now));
+        self.kafka.values_mut().filter_map(|member| member.subscriber.as_mut()).for_each(|it| it.renew(now));
     }
 
     /// Ends sessions that are over. `epochs` is the highest epoch of all groups of the coordinator.
     pub(super) fn expire(&mut self, now: Mono, epochs: &mut u64) {
-        self.retain(epochs, |_, _, member| member.expires > now);
+        let is_over =
+            |_: &ConsumerId, it: &mut KafkaMember| it.subscriber.as_ref().is_some_and(|it| it.expires <= now);
+        let ended: BTreeMap<_, _> = self.kafka.extract_if(.., is_over).collect();
+        self.changed |= !ended.is_empty();
+        self.retain(epochs, |_, name, member| member.expires > now && !ended.contains_key(name));
     }
 
     /// Takes a member off a topic, or off all; one that joined again after `member_epoch` stays.
@@ -95,6 +136,9 @@ impl Membership {
         member_epoch: Option<u64>,
         epochs: &mut u64,
     ) {
+        if topic.is_none() && member_epoch.is_none() {
+            self.changed |= self.kafka.remove(consumer).is_some();
+        }
         self.retain(epochs, |of, name, member| {
             let meant = name == consumer && topic.is_none_or(|topic| topic == of);
             !meant || member_epoch.is_some_and(|epoch| epoch < member.epoch)
@@ -118,8 +162,29 @@ impl Membership {
         if !left.is_empty() {
             left.into_iter().for_each(|topic| self.aim(topic));
             self.topics.retain(|_, sharing| !sharing.members.is_empty());
+            self.forget_profiles();
+            self.spread();
             self.begin_epoch(epochs);
         }
+    }
+
+    /// Forgets the classic Kafka members that have no topic left.
+    fn forget_profiles(&mut self) {
+        let has_topic =
+            |name: &ConsumerId| self.topics.values().any(|sharing| sharing.members.contains_key(name));
+        self.kafka.retain(|name, member| member.subscriber.is_some() || has_topic(name));
+    }
+
+    /// Notes who has a name now. Whoever had it before is no longer a subscriber.
+    fn note_profile(&mut self, Joining { consumer, profile, anew, .. }: &Joining<'_>) {
+        let known = self.kafka.get(*consumer).map(|member| &member.profile);
+        if known == *profile || (profile.is_none() && !anew) {
+            return;
+        }
+        self.changed = true;
+        self.kafka.remove(*consumer);
+        let member = profile.map(|profile| KafkaMember { profile: profile.clone(), subscriber: None });
+        self.kafka.extend(member.map(|member| ((*consumer).clone(), member)));
     }
 
     /// Sets a topic's target anew. Who reads two topics alike gets equal partitions of both: joins of their records by key count on it.
@@ -127,6 +192,9 @@ impl Membership {
         let Some(sharing) = self.topics.get_mut(&topic) else { return };
         sharing.aim();
         let (partitions, members) = (sharing.partitions, &self.topics[&topic].members);
+        if self.is_spread(&self.topics[&topic]) {
+            return;
+        }
         let alike = |(id, other): &(&TopicId, &Sharing)| {
             let same = other.partitions == partitions && other.members.keys().eq(members.keys());
             // A member leaves several topics at once, and the other one's target may still name it (G3).
@@ -172,7 +240,11 @@ impl Membership {
             if !standby && usize::try_from(partitions).is_ok_and(|partitions| count >= partitions) {
                 return Err(GroupError::Busy);
             }
-            self.admit(consumer, topic, partitions, epochs)?;
+        }
+        let is_known = known.is_some();
+        self.note_profile(joining);
+        if !is_known {
+            self.admit(consumer, topic, partitions, epochs).inspect_err(|_| self.forget_profiles())?;
         } else if anew {
             self.begin_epoch(epochs);
             self.topics.get_mut(&topic).expect("the member is in it").begin_again(consumer, self.epoch);
@@ -182,6 +254,7 @@ impl Membership {
         if sharing.partitions < partitions || !sharing.is_covered() {
             sharing.partitions = sharing.partitions.max(partitions);
             self.aim(topic);
+            self.spread();
             self.begin_epoch(epochs);
         }
         let sharing = self.topics.get_mut(&topic).expect("the member is in it");
@@ -219,8 +292,9 @@ impl Membership {
         };
         sharing.members.insert(consumer.clone(), member);
         self.aim(topic);
+        self.spread();
         // What it will be assigned takes as much again as the target at most.
-        if serde_json::to_vec(self).expect("plain data").len() > GROUP_RECORD_BYTES_MAX / 2 {
+        if self.bytes() > GROUP_RECORD_BYTES_MAX / 2 {
             *self = before;
             return Err(GroupError::Full);
         }

@@ -29,6 +29,11 @@ impl Positions {
         record
     }
 
+    /// Deletes a position, and returns the record that says so if there was one.
+    pub(super) fn remove(&mut self, position: &Position) -> Option<Record> {
+        self.finished.remove(position).map(|_| of_position(position, None))
+    }
+
     /// Takes a position from the log; returns that it was understood.
     pub(super) fn replay(&mut self, position: Position, finished: Option<Finished>) -> bool {
         match finished {
@@ -50,10 +55,15 @@ impl Positions {
 
     /// Returns a group's positions: topic, partition, offset.
     pub(super) fn of(&self, group: &GroupId) -> Vec<(TopicId, u32, i64)> {
+        self.of_group(group).map(|(topic, partition, finished)| (topic, partition, finished.offset)).collect()
+    }
+
+    /// As [`Self::of`], with all that is stored.
+    pub(super) fn of_group(&self, group: &GroupId) -> impl Iterator<Item = (TopicId, u32, &Finished)> {
         let reader = Reader::Group(group.clone());
         let from = Position(reader.clone(), TopicId(uuid::Uuid::nil()), 0);
-        let own = self.finished.range(from..).take_while(|(position, _)| position.0 == reader);
-        own.map(|(Position(_, topic, partition), finished)| (*topic, *partition, finished.offset)).collect()
+        let own = self.finished.range(from..).take_while(move |(position, _)| position.0 == reader);
+        own.map(|(Position(_, topic, partition), finished)| (*topic, *partition, finished))
     }
 
     /// Returns the groups that have positions.

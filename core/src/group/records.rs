@@ -4,10 +4,13 @@
 //! `c/<consumer>/…` one of a consumer without a group, and `a/…` one of nobody in particular; `epochs` holds the highest
 //! epoch that any group had, `deliveries` the highest number of any receipt, and `barrier` nothing.
 //! `q/<group>/<topic id>/<partition>` holds what changed of the records that
-//! workers take one by one, and `s/<group>/<topic id>` how they do. `i/<group>` holds how long a group has been idle. A record without a value
-//! takes its key back. Members' sessions are not in it: a coordinator that takes over gives everybody a fresh one.
+//! workers take one by one, and `s/<group>/<topic id>` how they do. `i/<group>` holds how long a group has been idle.
+//! Where members assign the work, `r/<group>` holds the generation, and `m/["<group>","<member>"]` one member.
+//! A record without a value takes its key back. Members' sessions are not in it: a coordinator that takes over gives everybody a fresh one.
 
 use super::Reader;
+use super::kafka::Annotation;
+use super::kafka::rebalance::{Header, Member};
 use super::membership::Membership;
 use super::queue::Changes;
 use super::work::Settings;
@@ -33,6 +36,15 @@ pub(super) struct Finished {
     /// Who committed it, if it said so: a stream of that consumer may go on behind what its client took last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) by: Option<ConsumerId>,
+    #[serde(default, skip_serializing_if = "Annotation::is_empty")]
+    pub(super) annotation: Annotation,
+}
+
+impl Finished {
+    /// Returns a position that no member has committed.
+    pub(super) fn at(offset: i64) -> Self {
+        Self { offset, member_epoch: 0, by: None, annotation: Annotation::default() }
+    }
 }
 
 /// What a key says that its record is about.
@@ -44,6 +56,9 @@ pub(super) enum Key {
     Queue(GroupId, TopicId, u32),
     Settings(GroupId, TopicId),
     IdleTime(GroupId),
+    /// A group whose members assign, and one of its members.
+    Rebalance(GroupId),
+    Member(GroupId, ConsumerId),
     /// The highest epoch of any group so far.
     Epochs,
     /// The highest delivery number of any receipt so far.
@@ -77,6 +92,12 @@ impl Key {
         if kind == "i" {
             return GroupId::try_from(rest).ok().map(Self::IdleTime);
         }
+        if kind == "r" {
+            return GroupId::try_from(rest).ok().map(Self::Rebalance);
+        }
+        if kind == "m" {
+            return serde_json::from_str(rest).ok().map(|(group, member)| Self::Member(group, member));
+        }
         // Names may contain slashes, what follows them can't.
         if kind == "s" {
             let (name, topic) = rest.rsplit_once('/')?;
@@ -103,6 +124,17 @@ impl Key {
 pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Record {
     let value = membership.map(|membership| serde_json::to_vec(membership).expect("plain data"));
     (format!("g/{}", group.as_str()).into_bytes(), value)
+}
+
+/// Returns the record of a group whose members assign, or the one that deletes it.
+pub(super) fn of_rebalance(group: &GroupId, header: Option<&Header>) -> Record {
+    (format!("r/{group}").into_bytes(), header.map(|header| serde_json::to_vec(header).expect("plain data")))
+}
+
+/// Returns the record of a member of such a group, or the one that deletes it.
+pub(super) fn of_member(group: &GroupId, name: &ConsumerId, member: Option<&Member>) -> Record {
+    let key = format!("m/{}", serde_json::json!([group, name]));
+    (key.into_bytes(), member.map(|member| serde_json::to_vec(member).expect("plain data")))
 }
 
 /// Returns the record of a position, or the one that takes it back.
@@ -170,6 +202,9 @@ mod tests {
             let group = GroupId::try_from(name).unwrap();
             prop_assert_eq!(Key::parse(&of_group(&group, None).0), Some(Key::Group(group.clone())));
             prop_assert_eq!(Key::parse(&of_idle_time(&group, None).0), Some(Key::IdleTime(group.clone())));
+            prop_assert_eq!(Key::parse(&of_rebalance(&group, None).0), Some(Key::Rebalance(group.clone())));
+            let member = ConsumerId::try_from(group.as_str()).unwrap();
+            prop_assert_eq!(Key::parse(&of_member(&group, &member, None).0), Some(Key::Member(group.clone(), member)));
             let topic = TopicId(Uuid::from_u128(topic));
             let queue = of_queue((&group, topic, partition), None).0;
             prop_assert_eq!(Key::parse(&queue), Some(Key::Queue(group.clone(), topic, partition)));

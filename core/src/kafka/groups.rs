@@ -1,12 +1,23 @@
 //! What members of consumer groups ask for and are told. `v` is the request's version.
 
+pub mod consumer;
+pub mod describe;
+pub mod offsets;
+
 use super::Code;
 use super::answers::Node;
 use super::codec::{Malformed, Reader, Writer};
 use super::repeats;
+use crate::group::kafka::{CONSUMER, Generation, Opaque, RANGE, split};
 use crate::limits::{GROUP_NAME_BYTES_MAX, PARTITIONS_MAX};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+
+/// The assignors that the coordinator stands in for. The last is the round-robin assignor of `KafkaJS`.
+const STANDARD_ASSIGNORS: [&str; 5] =
+    [RANGE, "roundrobin", "sticky", "cooperative-sticky", "RoundRobinAssigner"];
+/// Assignors of one member. Further ones are ignored.
+const ASSIGNORS_MAX: usize = 32;
 
 /// A topic's name, and partitions of it with what is said of each.
 pub type Places<T> = Vec<(String, Vec<(i32, T)>)>;
@@ -39,62 +50,76 @@ impl<'a> FindCoordinator<'a> {
     }
 
     /// Writes where they are, or why there is none.
-    pub fn answer(&self, to: &mut Writer, v: i16, found: Result<&Node, (Code, &str)>) {
-        let none = Node { id: -1, host: String::new(), port: 0 };
-        let (code, why) = found.err().map_or((Code::None, None), |(code, why)| (code, Some(why)));
-        let node = found.unwrap_or(&none);
-        let place = |to: &mut Writer| {
-            to.i32(node.id).string(&node.host).i32(node.port.into());
+    pub fn answer<'n>(
+        &self,
+        to: &mut Writer,
+        v: i16,
+        find: impl Fn(&str) -> Result<&'n Node, (Code, &'n str)>,
+    ) {
+        let place = |to: &mut Writer, node: Option<&Node>| match node {
+            Some(node) => _ = to.i32(node.id).string(&node.host).i32(node.port.into()),
+            None => _ = to.i32(-1).string("").i32(-1),
+        };
+        let outcome = |to: &mut Writer, error: Option<(Code, &str)>| {
+            to.i16(error.map_or(Code::None, |(code, _)| code) as i16);
+            if v >= 1 {
+                to.nullable_string(error.map(|(_, why)| why));
+            }
         };
         if v >= 1 {
             to.i32(0);
         }
         if v >= 4 {
             to.list(&self.keys, |to, key| {
-                to.string(key);
-                place(to);
-                to.i16(code as i16).nullable_string(why).tags();
+                let found = find(key);
+                place(to.string(key), found.ok());
+                outcome(to, found.err());
+                to.tags();
             });
         } else {
-            to.i16(code as i16);
-            if v >= 1 {
-                to.nullable_string(why);
-            }
-            place(to);
+            let found = find(self.keys[0]);
+            outcome(to, found.err());
+            place(to, found.ok());
         }
         to.tags();
     }
 }
 
-/// What a member wants to read.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Subscription<'a> {
-    /// Topics.
-    pub topics: Vec<&'a str>,
-    /// Partitions that it goes on reading until it is told to stop; others stop before they join again.
-    pub owned: BTreeMap<&'a str, Vec<u32>>,
+/// The topics that a consumer subscribes to, each with the partitions that it keeps reading while it joins.
+pub type Subscriptions = Vec<(String, Vec<u32>)>;
+
+/// Reads what consumers of all languages send beside the name of their assignor.
+fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
+    let mut from = Reader::new(bytes, false);
+    let version = from.i16()?;
+    let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());
+    let _own_data = from.bytes()?;
+    let owned = if version >= 1 { partitions(&mut from)? } else { Vec::new() };
+    let mut owned: BTreeMap<_, _> = owned.into_iter().collect();
+    let with_owned = |name: &str| {
+        let indices = owned.remove(name).into_iter().flatten().map(i32::cast_unsigned);
+        (name.to_owned(), indices.filter(|index| *index < PARTITIONS_MAX).collect())
+    };
+    Ok(topics.into_iter().map(with_owned).collect())
 }
 
-impl<'a> Subscription<'a> {
-    /// Reads what consumers of all languages send beside the name of their assignor.
-    ///
-    /// # Errors
-    /// [`Malformed`].
-    pub fn read(bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let mut from = Reader::new(bytes, false);
-        let version = from.i16()?;
-        let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());
-        let _own_data = from.bytes()?;
-        let owned = |from: &mut Reader<'a>| Ok((from.string()?, from.list(Reader::i32)?.unwrap_or_default()));
-        let owned = if version >= 1 { from.list(owned)?.unwrap_or_default() } else { Vec::new() };
-        let possible = |(name, indices): (&'a str, Vec<i32>)| {
-            (
-                name,
-                indices.into_iter().map(i32::cast_unsigned).filter(|index| *index < PARTITIONS_MAX).collect(),
-            )
-        };
-        Ok(Self { topics, owned: repeats::indices(owned).into_iter().map(possible).collect() })
-    }
+fn partitions<'a>(from: &mut Reader<'a>) -> Result<Vec<(&'a str, Vec<i32>)>, Malformed> {
+    let topics = from.list(|from| Ok((from.string()?, from.list(Reader::i32)?.unwrap_or_default())));
+    Ok(repeats::indices(topics?.unwrap_or_default()))
+}
+
+/// Writes a subscription as a consumer would.
+fn subscription(topics: &[&str]) -> Bytes {
+    let mut to = Writer::bare();
+    to.i16(0).list(topics, |to, topic| _ = to.string(topic)).no_list();
+    to.into_bytes()
+}
+
+/// Returns the partitions in a share, if it has the form of a consumer's.
+pub fn assigned_topics(bytes: &[u8]) -> Option<Assigned> {
+    let mut from = Reader::new(bytes, false);
+    let _version = from.i16().ok()?;
+    Some(partitions(&mut from).ok()?.into_iter().map(|(name, indices)| (name.to_owned(), indices)).collect())
 }
 
 /// Somebody wants to be a member, or to stay one with other partitions.
@@ -108,9 +133,11 @@ pub struct JoinGroup<'a> {
     pub instance: Option<&'a str>,
     /// How long it may be silent, ms.
     pub session_ms: u64,
+    /// How long a rebalance waits for it, ms.
+    pub rebalance_ms: u64,
     /// What kind of group.
     pub kind: &'a str,
-    /// Ways to share partitions that it knows, each with a [`Subscription`].
+    /// Ways to share partitions that it knows, each once and with its input.
     pub protocols: Vec<(&'a str, &'a [u8])>,
 }
 
@@ -122,9 +149,7 @@ impl<'a> JoinGroup<'a> {
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let group = from.string()?;
         let session_ms = u64::try_from(from.i32()?).unwrap_or_default();
-        if v >= 1 {
-            let _rebalance_ms = from.i32()?;
-        }
+        let rebalance_ms = if v >= 1 { u64::try_from(from.i32()?).unwrap_or(session_ms) } else { session_ms };
         let member = from.string()?;
         let instance = if v >= 5 { from.nullable_string()? } else { None };
         let kind = from.string()?;
@@ -133,36 +158,74 @@ impl<'a> JoinGroup<'a> {
             from.tags()?;
             Ok(protocol)
         });
-        Ok(Self { group, member, instance, session_ms, kind, protocols: protocols?.unwrap_or_default() })
+        let mut protocols = repeats::merged(protocols?.unwrap_or_default(), |_, _| {});
+        // Names are kept for as long as the member is.
+        protocols
+            .retain(|(name, _)| name.len() <= GROUP_NAME_BYTES_MAX && kind.len() <= GROUP_NAME_BYTES_MAX);
+        protocols.truncate(ASSIGNORS_MAX);
+        Ok(Self { group, member, instance, session_ms, rebalance_ms, kind, protocols })
     }
 
-    /// Returns the first assignor that the coordinator can stand in for, with its subscription.
+    /// Returns whether the member prefers an assignor that the coordinator stands in for.
+    pub fn is_standard(&self) -> bool {
+        self.protocols.first().is_some_and(|(name, _)| STANDARD_ASSIGNORS.contains(name))
+    }
+
+    /// Returns the subscription, if the member could follow the coordinator's assignment. Kafka Streams cannot.
     ///
     /// # Errors
-    /// [`Malformed`].
-    pub fn subscription(&self) -> Result<Option<(&'a str, Subscription<'a>)>, Malformed> {
-        // The name is kept for as long as the member is.
-        let is_usable = |name: &str| name != "stream" && name.len() <= GROUP_NAME_BYTES_MAX;
-        let protocol = self.protocols.iter().find(|(name, _)| self.kind == "consumer" && is_usable(name));
-        protocol.map(|(name, bytes)| Ok((*name, Subscription::read(bytes)?))).transpose()
+    /// [`Malformed`], for a standard assignor. The input of any other may have its own form.
+    pub fn subscription(&self) -> Result<Option<Subscriptions>, Malformed> {
+        let first = self.protocols.first().filter(|(name, _)| self.kind == CONSUMER && *name != "stream");
+        match first.map(|(_, input)| subscriptions(input)).transpose() {
+            Err(Malformed) if !self.is_standard() => Ok(None),
+            read => read,
+        }
     }
 }
 
-/// Writes whether somebody is a member, by which name, and since which generation. Nobody is told to lead: the coordinator shares
-/// the partitions.
-pub fn join_group(to: &mut Writer, v: i16, joined: Result<i32, Code>, protocol: &str, member: &str) {
+/// A successful join.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Joined {
+    /// The generation and the assignor. No member is told to lead.
+    ByCoordinator(i32, String),
+    /// A member assigns.
+    ByMember(Generation),
+}
+
+/// Writes the result of a join, with the group's protocol type.
+pub fn join_group(to: &mut Writer, v: i16, joined: Result<(&str, &Joined), Code>, member: &str) {
+    let (number, protocol, led) = match joined {
+        Ok((_, Joined::ByCoordinator(number, protocol))) => (*number, Some(protocol), None),
+        Ok((_, Joined::ByMember(generation))) => {
+            (generation.number, Some(&generation.protocol), Some(generation))
+        }
+        Err(_) => (-1, None, None),
+    };
+    let skips = led.is_some_and(|led| led.is_assigned && led.leader.as_str() == member);
+    // A leader that cannot be told to skip the assignment is treated as a follower.
+    let led = led.filter(|_| v >= 9 || !skips);
     if v >= 2 {
         to.i32(0);
     }
-    to.i16(joined.err().unwrap_or_default() as i16).i32(joined.unwrap_or(-1));
+    to.i16(joined.err().unwrap_or_default() as i16).i32(number);
     if v >= 7 {
-        to.nullable_string(Some("consumer"));
+        to.nullable_string(joined.ok().map(|(kind, _)| kind));
     }
-    to.string(protocol).string("");
+    to.nullable_string(protocol.map(String::as_str).or((v < 7).then_some("")));
+    to.string(led.map_or("", |led| led.leader.as_str()));
     if v >= 9 {
-        to.i8(0);
+        to.i8(skips.into());
     }
-    to.string(member).list(&[], |_, (): &()| {}).tags();
+    to.string(member).list(led.map_or(&[][..], |led| &led.members), |to, (id, input)| {
+        to.string(id.as_str());
+        if v >= 5 {
+            let (name, process) = split(id);
+            to.nullable_string(process.map(|_| name.as_str()));
+        }
+        to.bytes(std::slice::from_ref(&input.0)).tags();
+    });
+    to.tags();
 }
 
 /// Who a member is, as it says.
@@ -186,20 +249,52 @@ impl<'a> Member<'a> {
     }
 }
 
-/// Writes which partitions a member reads.
-pub fn sync_group(to: &mut Writer, v: i16, code: Code, protocol: &str, assigned: &[(String, Vec<i32>)]) {
+/// A member asks for its share. The leader of a group also brings everybody's.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SyncGroup<'a> {
+    /// Who asks.
+    pub member: Member<'a>,
+    /// The protocol type, from version 5.
+    pub kind: Option<&'a str>,
+    /// Member ids, each once and with its share.
+    pub shares: Vec<(&'a str, &'a [u8])>,
+}
+
+impl<'a> SyncGroup<'a> {
+    /// Reads one.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
+        let member = Member::read(from)?;
+        let mut since = |first| if v >= first { from.nullable_string() } else { Ok(None) };
+        let (_instance, kind, _protocol) = (since(3)?, since(5)?, since(5)?);
+        let shares = from.list(|from| {
+            let share = (from.string()?, from.bytes()?.unwrap_or_default());
+            from.tags()?;
+            Ok(share)
+        });
+        Ok(Self { member, kind, shares: repeats::merged(shares?.unwrap_or_default(), repeats::keep_last) })
+    }
+}
+
+/// Writes the protocol type, the assignor and a member's share.
+pub fn sync_group(to: &mut Writer, v: i16, synced: Result<(String, String, Opaque), Code>) {
     if v >= 1 {
         to.i32(0);
     }
-    to.i16(code as i16);
+    to.i16(synced.as_ref().err().copied().unwrap_or_default() as i16);
+    let synced = synced.ok();
     if v >= 5 {
-        to.nullable_string(Some("consumer")).nullable_string(Some(protocol));
+        let (kind, protocol) =
+            synced.as_ref().map(|(kind, protocol, _)| (kind.as_str(), protocol.as_str())).unzip();
+        to.nullable_string(kind).nullable_string(protocol);
     }
-    to.bytes(&[assignment(assigned)]).tags();
+    to.bytes(&[synced.unwrap_or_default().2.0]).tags();
 }
 
 /// Returns partitions in the form that consumers of all languages read.
-pub(super) fn assignment(assigned: &[(String, Vec<i32>)]) -> Bytes {
+pub fn assignment(assigned: &[(String, Vec<i32>)]) -> Bytes {
     let mut to = Writer::bare();
     to.i16(0).list(assigned, |to, (topic, partitions)| {
         to.string(topic).list(partitions, |to, partition| {
@@ -218,152 +313,40 @@ pub fn heartbeat(to: &mut Writer, v: i16, code: Code) {
     to.i16(code as i16).tags();
 }
 
+/// A member's id, which a tool may leave empty, and its instance id.
+pub type Leaving = (String, Option<String>);
+
 /// Reads who leaves a group.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn leave_group<'a>(from: &mut Reader<'a>, v: i16) -> Result<(&'a str, Vec<&'a str>), Malformed> {
+pub fn leave_group<'a>(from: &mut Reader<'a>, v: i16) -> Result<(&'a str, Vec<Leaving>), Malformed> {
     let group = from.string()?;
     if v < 3 {
-        return Ok((group, vec![from.string()?]));
+        return Ok((group, vec![(from.string()?.to_owned(), None)]));
     }
     let members = from.list(|from| {
-        let (member, instance) = (from.string()?, from.nullable_string()?);
+        let member = (from.string()?.to_owned(), from.nullable_string()?.map(str::to_owned));
         if v >= 5 {
             let _reason = from.nullable_string()?;
         }
         from.tags()?;
-        Ok(instance.unwrap_or(member))
+        Ok(member)
     });
     Ok((group, repeats::unique(members?.unwrap_or_default())))
 }
 
-/// Writes who left.
-pub fn left(to: &mut Writer, v: i16, code: Code, members: &[&str]) {
+/// Writes the result for the group, and for each member.
+pub fn left(to: &mut Writer, v: i16, code: Code, members: &[(String, Option<String>, Code)]) {
     if v >= 1 {
         to.i32(0);
     }
-    to.i16(code as i16);
-    if v >= 3 {
-        to.list(members, |to, member| {
-            to.string(member).nullable_string(None).i16(0).tags();
-        });
+    if v < 3 {
+        to.i16(members.first().map_or(code, |(.., code)| *code) as i16);
+        return;
     }
-    to.tags();
-}
-
-/// Reads the positions that somebody commits: the next record of each partition.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn offset_commit<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Member<'a>, Places<i64>), Malformed> {
-    let member = Member::read(from)?;
-    if v >= 7 {
-        let _instance = from.nullable_string()?;
-    }
-    if v <= 4 {
-        let _retention_ms = from.i64()?;
-    }
-    let partition = |from: &mut Reader<'a>| {
-        let (index, offset) = (from.i32()?, from.i64()?);
-        if v >= 6 {
-            let _leader_epoch = from.i32()?;
-        }
-        let _note = from.nullable_string()?;
-        from.tags()?;
-        Ok((index, offset))
-    };
-    let topics = from.list(|from| {
-        let topic = (from.string()?.to_owned(), from.list(partition)?.unwrap_or_default());
-        from.tags()?;
-        Ok(topic)
+    to.i16(code as i16).list(members, |to, (member, instance, code)| {
+        to.string(member).nullable_string(instance.as_deref()).i16(*code as i16).tags();
     });
-    Ok((member, repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last)))
-}
-
-/// Writes which positions were kept.
-pub fn committed(to: &mut Writer, v: i16, all: &Places<Code>) {
-    if v >= 3 {
-        to.i32(0);
-    }
-    to.list(all, |to, (topic, partitions)| {
-        to.string(topic).list(partitions, |to, (index, code)| {
-            to.i32(*index).i16(*code as i16).tags();
-        });
-        to.tags();
-    });
-    to.tags();
-}
-
-/// Whose positions are asked for, and of which partitions; `None`: of all that have one.
-pub type Wanted<'a> = (&'a str, Option<Vec<(&'a str, Vec<i32>)>>);
-
-/// Reads whose positions are asked for.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn offset_fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<Wanted<'a>>, Malformed> {
-    let topics = |from: &mut Reader<'a>| {
-        from.list(|from| {
-            let topic = (from.string()?, from.list(Reader::i32)?.unwrap_or_default());
-            from.tags()?;
-            Ok(topic)
-        })
-    };
-    if v < 8 {
-        return Ok(vec![(from.string()?, topics(from)?.map(repeats::indices))]);
-    }
-    let groups = from.list(|from| {
-        let group = (from.string()?, topics(from)?);
-        from.tags()?;
-        Ok(group)
-    });
-    let groups = repeats::merged(groups?.unwrap_or_default(), |earlier, later| match (earlier, later) {
-        (Some(earlier), Some(later)) => earlier.extend(later),
-        (earlier, _) => *earlier = None,
-    });
-    Ok(groups.into_iter().map(|(group, topics)| (group, topics.map(repeats::indices))).collect())
-}
-
-/// The positions of one group, or why they can't be told.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Positions {
-    /// Of which group.
-    pub group: String,
-    /// Whether they are known.
-    pub code: Code,
-    /// The next record of each partition (−1: none was ever set), or why it is withheld.
-    pub topics: Places<Result<i64, Code>>,
-}
-
-/// Writes positions.
-pub fn positions(to: &mut Writer, v: i16, groups: &[Positions]) {
-    let topics = |to: &mut Writer, all: &Positions| {
-        to.list(&all.topics, |to, (topic, partitions)| {
-            to.string(topic).list(partitions, |to, (index, offset)| {
-                to.i32(*index).i64(offset.unwrap_or(-1));
-                if v >= 5 {
-                    to.i32(-1);
-                }
-                to.nullable_string(Some("")).i16(offset.err().unwrap_or(all.code) as i16).tags();
-            });
-            to.tags();
-        });
-    };
-    if v >= 3 {
-        to.i32(0);
-    }
-    if v >= 8 {
-        to.list(groups, |to, group| {
-            to.string(&group.group);
-            topics(to, group);
-            to.i16(group.code as i16).tags();
-        });
-    } else if let Some(group) = groups.first() {
-        topics(to, group);
-        if v >= 2 {
-            to.i16(group.code as i16);
-        }
-    }
     to.tags();
 }

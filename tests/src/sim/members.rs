@@ -199,6 +199,7 @@ impl World {
             anew: false,
             instance: None,
             session_ms: None,
+            profile: None,
         };
         let ticket = self.note_ask(which, Asked::Join { topic });
         self.members.list[which].waiting = Some((ticket.0, self.now));
@@ -256,6 +257,7 @@ impl World {
             member_epoch: Some(member_epoch),
             again: false,
             instance: None,
+            annotation: None,
         };
         let ticket = self.note_ask(which, Asked::Commit { member_epoch, partition, offset });
         Some((ticket, request))

@@ -73,6 +73,7 @@ impl Follower {
                 // What a client commits itself is behind the start, which must not undo it.
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.who.instance.clone(),
+                annotation: None,
             };
             (partition, offset, self.service.group(request, until).await)
         };

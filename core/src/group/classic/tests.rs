@@ -18,6 +18,7 @@ fn join_request(name: &str, owned: &[u32]) -> Request {
         protocol: "range".to_owned(),
         topics: vec![topic],
         session_ms: SESSION_MS,
+        options: Options::default(),
     }
 }
 
@@ -77,7 +78,13 @@ impl World {
 
     fn commit(&mut self, name: &str, generation: i32, partition: u32) -> Result<(), GroupError> {
         let ((group, consumer), offsets) = (id(name), vec![(TopicPartition { topic: TOPIC, partition }, 5)]);
-        match self.request(Request::Commit { group, consumer: Some(consumer), generation, offsets }) {
+        match self.request(Request::Commit {
+            group,
+            consumer: Some(consumer),
+            generation,
+            offsets,
+            annotations: vec![],
+        }) {
             Ok(Reply::Committed(mut results)) => results.remove(0),
             other => panic!("{other:?}"),
         }
@@ -161,6 +168,7 @@ fn a_topic_that_a_join_omits_is_left_and_members_are_bounded_in_time_and_number(
         protocol: String::new(),
         topics: vec![],
         session_ms: SESSION_MS,
+        options: Options::default(),
     };
     world.join("a", &[]);
     world.request(without_topics("a")).unwrap();
@@ -173,4 +181,44 @@ fn a_topic_that_a_join_omits_is_left_and_members_are_bounded_in_time_and_number(
     assert_eq!(world.heartbeat("a", 0), Err(MemberError::Rejoin));
     let Members { members, expiries, pending } = &world.members;
     assert!(members.is_empty() && expiries.is_empty() && pending.is_empty());
+}
+
+#[test]
+fn a_second_process_of_a_static_member_fences_the_first_at_every_broker() {
+    let process =
+        |number| crate::group::kafka::new_member_id("", Some("pod"), Uuid::from_u128(number)).unwrap();
+    let (old, new, mut world) = (process(1), process(2), World::default());
+    let mut start = |id: &ConsumerId| {
+        let mut request = join_request(id.as_str(), &[]);
+        if let Request::Join { options, .. } = &mut request {
+            options.is_new = true;
+        }
+        let Ok(Reply::Joined(generation)) = world.request(request) else { panic!("{id}") };
+        generation
+    };
+    let (first, second) = (start(&old), start(&new));
+    let fenced = Err(GroupError::TakenOver.into());
+    assert_eq!(world.heartbeat(old.as_str(), first), fenced);
+    assert_eq!(world.commit(old.as_str(), first, 0), Err(GroupError::TakenOver));
+    assert_eq!(world.request(join_request(old.as_str(), &[])), fenced);
+    assert_eq!(world.heartbeat(new.as_str(), second), Ok(Reply::Done));
+    world.members = Members::default();
+    assert_eq!(world.request(join_request(old.as_str(), &[])), fenced);
+    assert_eq!(world.join(new.as_str(), &[]).1, [0, 1]);
+}
+
+#[test]
+fn heartbeats_do_not_keep_a_member_that_does_not_join_again_within_its_rebalance_timeout() {
+    let (mut world, mut request) = (World::default(), join_request("a", &[]));
+    if let Request::Join { options, .. } = &mut request {
+        options.rebalance_ms = Some(SESSION_MS / 2);
+    }
+    let Ok(Reply::Joined(generation)) = world.request(request) else { panic!() };
+    world.join("b", &[]);
+    assert_eq!(world.heartbeat("a", generation), Err(MemberError::Rejoin));
+    world.now += SESSION_MS / 2;
+    assert_eq!(world.heartbeat("a", generation), Err(MemberError::Unknown));
+    assert_eq!(world.join("b", &[]).1, NONE);
+    world.now += SESSION_MS / 2;
+    assert_eq!(world.join("b", &[]).1, [0, 1]);
 }

@@ -68,6 +68,7 @@ impl Groups {
         all.extend(self.foreign.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
         let groups = self.groups.iter().filter(|(_, membership)| !membership.is_empty());
         all.extend(groups.map(|(group, membership)| records::of_group(group, Some(membership))));
+        all.extend(self.rebalances.iter().flat_map(|(group, rebalance)| rebalance.snapshot(group)));
         all.extend(self.positions.all());
         all.extend(self.work.all(now));
         all.extend(self.expiry.all());

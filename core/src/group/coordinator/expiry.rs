@@ -62,7 +62,9 @@ impl Groups {
         // A work queue promises that no job is forgotten, and a Subscription would start it again from its first record.
         let queues: BTreeSet<&GroupId> = self.work.groups().collect();
         let mut candidates = self.positions.groups();
-        candidates.retain(|group| !self.groups.contains_key(group) && !queues.contains(group));
+        let has_members =
+            |group: &GroupId| self.groups.contains_key(group) || self.rebalances.contains_key(group);
+        candidates.retain(|group| !has_members(group) && !queues.contains(group));
         for group in candidates {
             let idle_ms = before.get(&group).map_or(0, |idle_ms| idle_ms + step_ms);
             if idle_ms >= limit_ms {

@@ -49,13 +49,15 @@ impl GroupDescription {
 impl Groups {
     /// Returns how far each group has come, as far as is known here: nothing is proven, so this is for metrics only.
     pub fn places(&self) -> Places {
-        let active = self.groups.keys().chain(self.work.groups()).cloned();
+        let active = self.groups.keys().chain(self.rebalances.keys()).chain(self.work.groups()).cloned();
         let groups: BTreeSet<GroupId> = active.chain(self.positions.groups()).collect();
         let of_group = |group: GroupId| {
             let topics = self.groups.get(&group).into_iter().flat_map(|membership| &membership.topics);
             let assigned = topics.flat_map(|(topic, sharing)| {
                 sharing.members.values().flat_map(|member| member.assigned.keys()).map(|no| (*topic, *no))
             });
+            let members = self.rebalances.get(&group).into_iter().flat_map(|it| it.describe(0, false));
+            let assigned = assigned.chain(members.flat_map(|member| member.assigned));
             let (committed, queues) = (self.positions.of(&group), self.work.describe(&group));
             let standings = standings(assigned, &committed, &queues, self.work.image());
             (group, standings)

@@ -1,20 +1,32 @@
 //! What each request does to the groups of one coordinator.
 
-use super::super::membership::{Joining, Membership};
+use super::super::membership::Joining;
 use super::super::records::{Finished, Position};
-use super::super::{GroupDescription, GroupError, GroupMember, GroupReply, GroupRequest, Reader};
+use super::super::{GroupDescription, GroupError, GroupReply, GroupRequest, Reader};
 use super::Groups;
 use crate::Mono;
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::limits::{GROUP_SESSION_MS, PARTITIONS_MAX};
 use crate::rules::Weakening;
-use std::collections::BTreeMap;
+
+/// Who commits.
+#[derive(Clone, Copy)]
+struct Committer<'a> {
+    consumer: Option<&'a ConsumerId>,
+    instance: Option<&'a str>,
+    epoch: Option<u64>,
+    /// Kafka clients are told more precisely why they are fenced.
+    is_kafka: bool,
+}
 
 impl Groups {
     pub(super) fn request(&mut self, now: Mono, request: GroupRequest) -> Result<GroupReply, GroupError> {
+        if let Some(group) = request.used_group() {
+            self.expire_members(now, group);
+        }
         match request {
             GroupRequest::Join {
-                reader: Reader::Group(group),
+                reader,
                 consumer,
                 topic,
                 partitions,
@@ -23,23 +35,30 @@ impl Groups {
                 anew,
                 instance,
                 session_ms,
+                profile,
             } => {
-                if self.work.takes(&group, topic) {
-                    return Err(GroupError::Works);
-                }
+                let Reader::Group(group) = reader else {
+                    let all = (0..partitions.min(PARTITIONS_MAX)).collect();
+                    return Ok(self.joined(0, &reader, (topic, consumer.as_ref()), all));
+                };
                 let (consumer, held) = (&consumer.ok_or(GroupError::ConsumerRequired)?, held.as_ref());
-                let instance = instance.as_deref();
-                let joining =
-                    Joining { consumer, topic, partitions, standby, held, anew, instance, session_ms };
+                let (instance, profile) = (instance.as_deref(), profile.as_ref());
+                let joining = Joining {
+                    consumer,
+                    topic,
+                    partitions,
+                    standby,
+                    held,
+                    anew,
+                    instance,
+                    session_ms,
+                    profile,
+                };
                 self.join(now, group, &joining)
             }
-            GroupRequest::Join { reader, consumer, topic, partitions, .. } => {
-                let all = (0..partitions.min(PARTITIONS_MAX)).collect();
-                Ok(self.joined(0, &reader, (topic, consumer.as_ref()), all))
-            }
             GroupRequest::Leave { group, consumer, topic, member_epoch } => {
-                if let Some(membership) = self.expired(now, &group) {
-                    membership.0.leave((&consumer, topic), member_epoch, membership.1);
+                if let Some(membership) = self.groups.get_mut(&group) {
+                    membership.leave((&consumer, topic), member_epoch, &mut self.epochs);
                 }
                 self.note_change(&group);
                 Ok(GroupReply::Done)
@@ -50,36 +69,55 @@ impl Groups {
                 topic,
                 partition,
                 offset,
-                member_epoch,
+                member_epoch: epoch,
                 again,
                 instance,
+                annotation,
             } => {
-                let member = (consumer.as_ref(), instance.as_deref(), member_epoch);
-                let epoch = self.may_commit(now, &reader, member, topic, partition)?;
-                if again && self.positions.get(&reader, topic, partition) > offset {
-                    return Err(GroupError::Overtaken);
-                }
-                if let Reader::Group(group) = &reader {
-                    self.leave_work(group, topic, partition)?;
-                }
-                let finished = Finished { offset, member_epoch: epoch, by: consumer };
-                let record = self.positions.set(Position(reader, topic, partition), finished);
-                self.next.records.push(record);
-                Ok(GroupReply::Committed { offset })
+                let (instance, is_kafka) = (instance.as_deref(), annotation.is_some());
+                let committer = Committer { consumer: consumer.as_ref(), instance, epoch, is_kafka };
+                let member_epoch = self.may_commit(now, &reader, committer, topic, partition)?;
+                let finished = Finished {
+                    offset,
+                    member_epoch,
+                    by: consumer,
+                    annotation: annotation.unwrap_or_default(),
+                };
+                self.commit(Position(reader, topic, partition), finished, again)
             }
-            GroupRequest::Describe { group } => self.describe(now, &group),
-            GroupRequest::List => {
-                let mut names = self.positions.groups();
-                names.extend(self.groups.keys().chain(self.work.groups()).cloned());
-                Ok(GroupReply::Listed { groups: names.into_iter().collect() })
-            }
-            GroupRequest::Delete { group } => self.delete(now, &group),
-            GroupRequest::Reset { group, positions } => self.reset(now, &group, positions),
+            GroupRequest::Describe { group, details } => self.describe(now, &group, details),
+            GroupRequest::List => Ok(self.list(now)),
+            GroupRequest::Delete { group } => self.delete(&group),
+            GroupRequest::Reset { group, positions } => self.reset(&group, positions),
             GroupRequest::Configure { group, topic, change } => self.configure(group, topic, change),
             GroupRequest::Import { topic, progress } => self.import(now, topic, &progress),
+            GroupRequest::Kafka { group, operation } => {
+                self.kafka(now, &group, operation).map(|outcome| GroupReply::Kafka { outcome })
+            }
             // It may have to wait: the machine treats it apart.
             GroupRequest::Work(_) => Err(GroupError::Unavailable),
         }
+    }
+
+    fn commit(&mut self, at: Position, finished: Finished, again: bool) -> Result<GroupReply, GroupError> {
+        let (Position(reader, topic, partition), offset) = (&at, finished.offset);
+        if again && self.positions.get(reader, *topic, *partition) > offset {
+            return Err(GroupError::Overtaken);
+        }
+        if let Reader::Group(group) = reader {
+            self.leave_work(group, *topic, *partition)?;
+        }
+        self.next.records.push(self.positions.set(at, finished));
+        Ok(GroupReply::Committed { offset })
+    }
+
+    fn list(&mut self, now: Mono) -> GroupReply {
+        let with_members: Vec<GroupId> = self.groups.keys().chain(self.rebalances.keys()).cloned().collect();
+        with_members.iter().for_each(|group| self.expire_members(now, group));
+        let active = with_members.into_iter().filter_map(|group| self.summary(&group).map(|it| (group, it)));
+        let (active, mut names): (Vec<_>, _) = (active.collect(), self.positions.groups());
+        names.extend(active.iter().map(|(group, _)| group).chain(self.work.groups()).cloned());
+        GroupReply::Listed { groups: names.into_iter().collect(), active }
     }
 
     /// Returns the answer to who joined: where it stands in the partitions that it may read.
@@ -102,16 +140,14 @@ impl Groups {
         GroupReply::Joined { member_epoch, partitions, by_others, positioned, session_timeout_ms }
     }
 
-    /// Returns a group after the sessions that are over have ended, with the count of epochs.
-    pub(super) fn expired(&mut self, now: Mono, group: &GroupId) -> Option<(&mut Membership, &mut u64)> {
-        let membership = self.groups.get_mut(group)?;
-        membership.expire(now, &mut self.epochs);
-        Some((membership, &mut self.epochs))
-    }
-
     fn join(&mut self, now: Mono, group: GroupId, joining: &Joining<'_>) -> Result<GroupReply, GroupError> {
+        if self.work.takes(&group, joining.topic) {
+            return Err(GroupError::Works);
+        }
+        if self.rebalances.contains_key(&group) {
+            return Err(GroupError::ClientAssigned);
+        }
         let membership = self.groups.entry(group.clone()).or_default();
-        membership.expire(now, &mut self.epochs);
         let joined = membership.join(now, joining, &mut self.epochs);
         let member_epoch = membership.epoch;
         self.note_change(&group);
@@ -124,7 +160,7 @@ impl Groups {
         &mut self,
         now: Mono,
         reader: &Reader,
-        (consumer, instance, member_epoch): (Option<&ConsumerId>, Option<&str>, Option<u64>),
+        Committer { consumer, instance, epoch, is_kafka }: Committer<'_>,
         topic: TopicId,
         partition: u32,
     ) -> Result<u64, GroupError> {
@@ -132,22 +168,37 @@ impl Groups {
         if self.without(Weakening::FencedCommits) {
             return Ok(self.groups.get(group).map_or(0, |membership| membership.epoch));
         }
-        let live = self.expired(now, group).filter(|(membership, _)| !membership.is_empty());
-        let owned = live.map(|(membership, _)| {
-            let name = consumer.ok_or(GroupError::Fenced)?;
-            if membership.is_anothers((name, instance), topic) {
-                return Err(GroupError::TakenOver);
+        let unknown = if is_kafka { GroupError::UnknownMember } else { GroupError::Fenced };
+        // The member id that `kafka::split` took apart.
+        let id = || {
+            ConsumerId::try_from(
+                [consumer?.as_str()].into_iter().chain(instance).collect::<Vec<_>>().join("-"),
+            )
+            .ok()
+        };
+        if let Some(rebalance) = self.rebalances.get_mut(group) {
+            if !is_kafka {
+                return Err(GroupError::ClientAssigned);
             }
-            let own = membership.owns(now, (name, member_epoch), topic, partition);
-            if own { Ok(membership.epoch) } else { Err(GroupError::Fenced) }
-        });
-        self.note_change(group);
-        match owned {
-            Some(epoch) => epoch,
-            // Who knows an epoch had a membership, which ended.
-            None if member_epoch.is_some() => Err(GroupError::Fenced),
-            None => Ok(0),
+            let generation = epoch.and_then(|epoch| i32::try_from(epoch).ok()).unwrap_or(-1);
+            return rebalance.may_commit(now, (&id().ok_or(unknown)?, generation)).map(|()| 0);
         }
+        let Some(membership) = self.groups.get_mut(group) else {
+            // Who knows an epoch had a membership, which ended.
+            return if epoch.is_some() { Err(unknown) } else { Ok(0) };
+        };
+        let subscriber =
+            is_kafka.then(id).flatten().and_then(|id| Some(membership.subscriber(id.as_str())?.0.clone()));
+        let Some(name) = subscriber.as_ref().or(consumer).filter(|name| membership.has(name)) else {
+            return Err(unknown);
+        };
+        if subscriber.is_none() && membership.is_anothers((name, instance), topic) {
+            return Err(GroupError::TakenOver);
+        }
+        if membership.owns(now, (name, epoch), topic, partition) {
+            return Ok(membership.epoch);
+        }
+        Err(if subscriber.is_some() { GroupError::StaleEpoch } else { GroupError::Fenced })
     }
 
     /// Gives up what is known of single records, for a group that commits in order from now on.
@@ -159,10 +210,8 @@ impl Groups {
         Ok(())
     }
 
-    fn delete(&mut self, now: Mono, group: &GroupId) -> Result<GroupReply, GroupError> {
-        let live = self.expired(now, group).is_some_and(|(membership, _)| !membership.is_empty());
-        self.note_change(group);
-        if live || self.work.is_in_use(group, None) {
+    fn delete(&mut self, group: &GroupId) -> Result<GroupReply, GroupError> {
+        if self.summary(group).is_some() || self.work.is_in_use(group, None) {
             return Err(GroupError::NotEmpty);
         }
         let before = self.next.records.len();
@@ -178,21 +227,19 @@ impl Groups {
 
     fn reset(
         &mut self,
-        now: Mono,
         group: &GroupId,
         positions: Vec<(TopicId, u32, i64)>,
     ) -> Result<GroupReply, GroupError> {
-        let reads = |(topic, ..): &(TopicId, u32, i64), membership: &Membership| {
-            membership.topics.contains_key(topic)
-        };
-        let live = self.expired(now, group).map(|(membership, _)| &*membership);
-        let is_read = live.is_some_and(|membership| positions.iter().any(|place| reads(place, membership)));
-        let exists = live.is_some_and(|membership| !membership.is_empty());
-        self.note_change(group);
-        if is_read || positions.iter().any(|(topic, ..)| self.work.is_in_use(group, Some(*topic))) {
+        if positions
+            .iter()
+            .any(|(topic, ..)| self.reads(group, *topic) || self.work.is_in_use(group, Some(*topic)))
+        {
             return Err(GroupError::NotEmpty);
         }
-        if !exists && self.positions.of(group).is_empty() && self.work.describe(group).is_empty() {
+        if self.summary(group).is_none()
+            && self.positions.of(group).is_empty()
+            && self.work.describe(group).is_empty()
+        {
             return Err(GroupError::NotFound);
         }
         let begun = |name: &GroupId, id: TopicId, no: u32| {
@@ -202,35 +249,35 @@ impl Groups {
         self.next.records.extend(forgotten);
         for (topic, partition, offset) in positions {
             let position = Position(Reader::Group(group.clone()), topic, partition);
-            let record = self.positions.set(position, Finished { offset, member_epoch: 0, by: None });
+            let record = self.positions.set(position, Finished::at(offset));
             self.next.records.push(record);
         }
         Ok(GroupReply::Done)
     }
 
-    fn describe(&mut self, now: Mono, group: &GroupId) -> Result<GroupReply, GroupError> {
-        let mut members: BTreeMap<ConsumerId, GroupMember> = BTreeMap::new();
-        let mut epoch = 0;
-        if let Some((membership, _)) = self.expired(now, group) {
-            epoch = membership.epoch;
-            for (topic, sharing) in &membership.topics {
-                for (consumer, member) in &sharing.members {
-                    let entry = members.entry(consumer.clone()).or_insert_with(|| GroupMember {
-                        consumer: consumer.clone(),
-                        assigned: vec![],
-                        expires_in_ms: 0,
-                    });
-                    entry.assigned.extend(member.assigned.keys().map(|partition| (*topic, *partition)));
-                    entry.expires_in_ms = entry.expires_in_ms.max(member.expires.saturating_sub(now));
-                }
-            }
-        }
-        self.note_change(group);
+    fn describe(&mut self, now: Mono, group: &GroupId, details: bool) -> Result<GroupReply, GroupError> {
+        self.expire_members(now, group);
+        let (epoch, members) = match (self.groups.get(group), self.rebalances.get(group)) {
+            (Some(membership), _) => (membership.epoch, membership.describe(now, details)),
+            (_, Some(rebalance)) => (rebalance.generation(), rebalance.describe(now, details)),
+            (None, None) => (0, Vec::new()),
+        };
         let (committed, working_on) = (self.positions.of(group), self.work.describe(group));
         if members.is_empty() && committed.is_empty() && working_on.is_empty() {
             return Err(GroupError::NotFound);
         }
-        let members = members.into_values().collect();
-        Ok(GroupReply::Described(GroupDescription { epoch, members, committed, working_on }))
+        let annotated =
+            self.positions.of_group(group).filter(|(.., finished)| !finished.annotation.is_empty());
+        let annotations =
+            annotated.map(|(topic, partition, it)| (topic, partition, it.annotation.clone())).collect();
+        let summary = self.summary(group);
+        Ok(GroupReply::Described(GroupDescription {
+            epoch,
+            members,
+            committed,
+            working_on,
+            annotations,
+            summary,
+        }))
     }
 }

@@ -144,6 +144,7 @@ fn join(consumer: &str, partitions: u32, held: Option<Held>, anew: bool) -> Grou
         anew,
         instance: None,
         session_ms: None,
+        profile: None,
     }
 }
 
@@ -158,6 +159,7 @@ fn commit(consumer: Option<&str>, member_epoch: Option<u64>, offset: i64) -> Gro
         member_epoch,
         again: false,
         instance: None,
+        annotation: None,
     }
 }
 
@@ -326,7 +328,7 @@ fn an_answer_waits_for_the_append_that_holds_what_it_says() {
     let mut groups = Groups::new();
     let begun = groups.step(0, request(1, commit(None, None, 41)));
     assert!(matches!(&begun[..], [Action::Append { .. }]), "{begun:?}");
-    let describe = GroupRequest::Describe { group: group() };
+    let describe = GroupRequest::Describe { group: group(), details: false };
     assert_eq!(groups.step(0, request(2, describe)), []);
     let [Action::Reply { ticket: Ticket(1), result: Ok(_) }, Action::Confirm] = &groups.step(1, SETTLED)[..]
     else {
@@ -370,6 +372,7 @@ fn a_coordinator_that_can_not_prove_that_it_leads_tells_no_positions() {
         anew: false,
         instance: None,
         session_ms: None,
+        profile: None,
     };
     assert_eq!(groups.step(0, request(1, join)), [Action::Confirm]);
     let actions = groups.step(1, Input::Settled { sure: false, snapshot_at: None });
@@ -434,6 +437,7 @@ fn a_commit_that_was_under_way_for_long_does_not_undo_a_later_one() {
                 member_epoch,
                 again: true,
                 instance: None,
+                annotation: None,
             }
         }
         other => other,
@@ -467,6 +471,7 @@ fn a_log_is_cut_where_a_snapshot_of_all_that_is_true_begins() {
         member_epoch: None,
         again: false,
         instance: None,
+        annotation: None,
     };
     world.ask(0, position).unwrap();
     let commits = i64::try_from(3 * GROUP_LOG_SPARE_BYTES / GROUP_RECORD_FRAME_BYTES).unwrap();

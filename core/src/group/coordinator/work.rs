@@ -206,10 +206,8 @@ impl Groups {
     /// Returns receipts that hold no more.
     fn begin_work(&mut self, now: Mono, request: &WorkRequest) -> Result<Vec<Receipt>, GroupError> {
         let (group, id) = (&request.group, request.topic);
-        let reads =
-            self.expired(now, group).is_some_and(|(membership, _)| membership.topics.contains_key(&id));
-        self.note_change(group);
-        if reads {
+        self.expire_members(now, group);
+        if self.reads(group, id) {
             return Err(GroupError::Polls);
         }
         if self.work.takers >= INBOX_MAX {
@@ -260,19 +258,18 @@ impl Groups {
     /// Gives a group its first positions in a topic, unless it has begun there in any way.
     fn begin_at(&mut self, of: &Of, ends: &[Offset]) {
         let (group, id) = of;
+        let is_read = self.reads(group, *id);
         let queues = &mut self.work.topics.entry(of.clone()).or_default().queues;
         if queues.values().any(Queue::is_logged)
             || self.positions.of(group).iter().any(|(topic, ..)| topic == id)
-            || self.groups.get(group).is_some_and(|membership| membership.topics.contains_key(id))
+            || is_read
         {
             return;
         }
         for (no, end) in (0..).zip(ends) {
             let offset = i64::try_from(*end).unwrap_or(i64::MAX) - 1;
             let position = Position(Reader::Group(group.clone()), *id, no);
-            self.next
-                .records
-                .push(self.positions.set(position, Finished { offset, member_epoch: 0, by: None }));
+            self.next.records.push(self.positions.set(position, Finished::at(offset)));
             queues.insert(no, Queue::behind(Some(offset)));
         }
     }
@@ -380,7 +377,7 @@ impl Groups {
             let Some(queue) = topic.and_then(|topic| topic.queues.get_mut(&partition)) else { continue };
             let Some(changes) = queue.take_changes(now) else { continue };
             self.next.records.push(records::of_queue((&group, id, partition), Some(&changes)));
-            let finished = Finished { offset: queue.committed(), member_epoch: 0, by: None };
+            let finished = Finished::at(queue.committed());
             self.positions.replay(Position(Reader::Group(group), id, partition), Some(finished));
         }
     }

@@ -73,6 +73,7 @@ impl World {
             anew: held.is_none(),
             instance: None,
             session_ms: None,
+            profile: None,
         };
         match self.membership.join(self.now, &joining, &mut self.epochs) {
             Err(_) => *client = Client::default(),
@@ -198,6 +199,7 @@ fn a_group_that_does_not_fit_one_record_takes_no_more_members() {
             anew: false,
             instance: None,
             session_ms: None,
+            profile: None,
         };
         membership.join(0, &joining, &mut epochs)
     };
@@ -225,6 +227,7 @@ impl Namesakes {
             anew,
             instance,
             session_ms: None,
+            profile: None,
         };
         self.membership.join(0, &joining, &mut self.epochs).map(|_| self.membership.epoch)
     }
@@ -290,6 +293,7 @@ impl Group {
             anew: held.is_none(),
             instance: None,
             session_ms,
+            profile: None,
         };
         let given = self.membership.join(0, &joining, &mut self.epochs).unwrap();
         self.given.insert((member, topic), (self.membership.epoch, given));

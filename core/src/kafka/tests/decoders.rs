@@ -2,7 +2,7 @@
 //! an API without a layout or a decoder does not compile.
 
 use super::super::codec::{Malformed, Reader, Writer};
-use super::super::{Api, Head, admin, groups, requests};
+use super::super::{Api, Head, admin, cluster, groups, requests};
 use proptest::prelude::*;
 use std::fmt::Debug;
 
@@ -14,19 +14,19 @@ fn layout(api: Api) -> &'static str {
         Api::Fetch => {
             "i32 i32 i32 i32 i8 i64:7- [ name [ i32 i32:9- i64 i32:12- i64:5- i32 ] ] [:7- name indices ] name:11-"
         }
-        Api::ListOffsets => "i32 i8:2- [ name [ i32 i32:4- i64 ] ]",
+        Api::ListOffsets => "i32 i8:2- [ name [ i32 i32:4- i64 ] ] i32:10-",
         Api::Metadata => "[ uuid:10- name ] i8:4- i8:8-10 i8:8-",
         Api::OffsetCommit => "name i32 name name:7- i64:2-4 [ name [ i32 i64 i32:6- name ] ]",
-        Api::OffsetFetch => "name:0-7 [:0-7 name indices ] [:8- name [ name indices ] ] i8:7-",
+        Api::OffsetFetch => "name:0-7 [:0-7 name indices ] [:8- name name:9- i32:9- [ name indices ] ] i8:7-",
         Api::FindCoordinator => "name:0-3 i8:1- names:4-",
         Api::JoinGroup => "name i32 i32:1- name name:5- consumer [ name subscription ] name:8-",
         Api::Heartbeat => "name i32 name name:3-",
         Api::LeaveGroup => "name name:0-2 [:3- name name name:5- ]",
         Api::SyncGroup => "name i32 name name:3- consumer:5- name:5- [ name bytes ]",
         Api::DescribeGroups => "names i8:3-",
-        Api::ListGroups => "names:4-",
+        Api::ListGroups => "names:4- names:5-",
         Api::CreateTopics => "[ name i32 i16 [ i32 indices ] [ name name ] ] i32 i8",
-        Api::DeleteTopics => "names i32",
+        Api::DeleteTopics => "names:0-5 [:6- name uuid ] i32",
         Api::DescribeConfigs => "[ i8 name names ] i8 i8:3-",
         Api::DescribeLogDirs => "[ name indices ]",
         Api::ApiVersions => "name:3- name:3-",
@@ -34,7 +34,19 @@ fn layout(api: Api) -> &'static str {
         Api::OffsetForLeaderEpoch => "i32:3- [ name [ i32 i32 i32 ] ]",
         Api::SaslHandshake => "name",
         Api::SaslAuthenticate => "bytes",
-        _ => "name",
+        Api::CreatePartitions => "[ name i32 [ indices ] ] i32 i8",
+        Api::DeleteRecords => "[ name [ i32 i64 ] ] i32",
+        Api::ElectLeaders => "i8:1- [ name indices ] i32",
+        Api::AlterPartitionReassignments => "i32 [ name [ i32 indices ] ]",
+        Api::ListPartitionReassignments => "i32 [ name indices ]",
+        Api::DescribeCluster => "i8 i8:1- i8:2-",
+        Api::DescribeAcls => "i8 name i8 name name i8 i8",
+        Api::AlterConfigs => "[ i8 name [ name name ] ] i8",
+        Api::IncrementalAlterConfigs => "[ i8 name [ name i8 name ] ] i8",
+        Api::DeleteGroups => "names",
+        Api::OffsetDelete => "name [ name [ i32 ] ]",
+        Api::ConsumerGroupHeartbeat => "name name i32 name name i32 names name:1- name [ uuid indices ]",
+        Api::ConsumerGroupDescribe => "names i8",
     }
 }
 
@@ -48,26 +60,41 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::Fetch => requests::Fetch::read(from, v).map(text),
         Api::ListOffsets => requests::list_offsets(from, v).map(text),
         Api::Metadata => requests::metadata(from, v).map(text),
-        Api::OffsetCommit => groups::offset_commit(from, v).map(text),
-        Api::OffsetFetch => groups::offset_fetch(from, v).map(text),
+        Api::OffsetCommit => groups::offsets::commit(from, v).map(text),
+        Api::OffsetFetch => groups::offsets::fetch(from, v).map(text),
         Api::FindCoordinator => groups::FindCoordinator::read(from, v).map(text),
         Api::JoinGroup => groups::JoinGroup::read(from, v)?.subscription().map(text),
-        Api::Heartbeat | Api::SyncGroup => groups::Member::read(from).map(text),
+        Api::Heartbeat => groups::Member::read(from).map(text),
+        Api::SyncGroup => groups::SyncGroup::read(from, v).map(text),
         Api::LeaveGroup => groups::leave_group(from, v).map(text),
-        Api::DescribeGroups => admin::describe_groups(from).map(text),
-        Api::CreateTopics => {
-            let (topics, _) = admin::create_topics(from)?;
-            Ok(topics.iter().map(|topic| text((topic.name, topic.repeated))).collect())
+        Api::DescribeGroups | Api::DeleteGroups | Api::ConsumerGroupDescribe => {
+            groups::describe::names(from).map(text)
         }
-        Api::DeleteTopics => admin::delete_topics(from).map(text),
-        Api::DescribeConfigs => admin::describe_configs(from).map(text),
+        Api::ListGroups => groups::describe::Filter::read(from, v).map(|read| text((read, "orders"))),
+        Api::OffsetDelete => groups::offsets::delete(from).map(text),
+        Api::ConsumerGroupHeartbeat => groups::consumer::Heartbeat::read(from, v).map(text),
+        // The inner lists of a topic do not add to the response.
+        Api::CreateTopics => Ok(admin::create_topics(from)?.0.iter().map(|topic| text(topic.name)).collect()),
+        Api::DeleteTopics => admin::delete_topics(from, v).map(text),
+        Api::DescribeConfigs => admin::configs::describe_configs(from).map(text),
+        Api::AlterConfigs => admin::configs::alter_configs(from, false).map(text),
+        Api::IncrementalAlterConfigs => admin::configs::alter_configs(from, true).map(text),
+        Api::CreatePartitions => cluster::CreatePartitions::read(from).map(text),
+        Api::DeleteRecords => cluster::DeleteRecords::read(from).map(text),
+        Api::ElectLeaders => cluster::ElectLeaders::read(from, v).map(text),
+        Api::AlterPartitionReassignments => cluster::AlterReassignments::read(from).map(|read| {
+            read.topics.iter().map(|(name, partitions)| text((name, partitions.len()))).collect()
+        }),
+        Api::ListPartitionReassignments => cluster::list_reassignments(from).map(text),
+        Api::DescribeCluster => cluster::DescribeCluster::read(from, v).map(|read| text((read, "orders"))),
+        Api::DescribeAcls => cluster::acls::Filter::read(from).map(text),
         Api::DescribeLogDirs => admin::describe_log_dirs(from).map(text),
         Api::InitProducerId => requests::init_producer_id(from).map(text),
         Api::OffsetForLeaderEpoch => requests::epoch_ends(from, v).map(text),
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
         Api::SaslAuthenticate => requests::sasl_token(from).map(text),
-        // The broker reads nothing after the header of these.
-        _ => Ok(text("orders")),
+        // The broker reads nothing after its header.
+        Api::ApiVersions => Ok(text("orders")),
     }
 }
 

@@ -146,7 +146,13 @@ impl World {
         };
         let topics = topics.into_iter().map(subscribed).collect::<Option<_>>()?;
         let (member, protocol) = ((group(), consumer(&member.name)), "range".to_owned());
-        Some(Request::Join { member, protocol, topics, session_ms: GROUP_SESSION_MS })
+        Some(Request::Join {
+            member,
+            protocol,
+            topics,
+            session_ms: GROUP_SESSION_MS,
+            options: classic::Options::default(),
+        })
     }
 
     fn kafka_commit(&mut self, which: usize) -> Option<Request> {
@@ -154,7 +160,13 @@ impl World {
         let generation = member.client().generation?;
         let read = member.owned.iter().filter(|(_, next)| **next > 0);
         let offsets = read.map(|(at, next)| (*at, next.cast_signed())).collect();
-        Some(Request::Commit { group: group(), consumer: Some(consumer(&member.name)), generation, offsets })
+        Some(Request::Commit {
+            group: group(),
+            consumer: Some(consumer(&member.name)),
+            generation,
+            offsets,
+            annotations: Vec::new(),
+        })
     }
 
     fn kafka_send(&mut self, which: usize, process: Process, request: Request, delay_ms: u64) {

@@ -37,7 +37,7 @@ impl Expiring {
     }
 
     fn exists(&mut self) -> bool {
-        self.world.ask(self.now, GroupRequest::Describe { group: group() }).is_ok()
+        self.world.ask(self.now, GroupRequest::Describe { group: group(), details: false }).is_ok()
     }
 }
 

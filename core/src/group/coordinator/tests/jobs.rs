@@ -205,7 +205,9 @@ impl Site {
     }
 
     fn status(&mut self) -> Vec<WorkingOn> {
-        let GroupReply::Described(described) = self.ask(GroupRequest::Describe { group: group() }) else {
+        let GroupReply::Described(described) =
+            self.ask(GroupRequest::Describe { group: group(), details: false })
+        else {
             panic!("not described")
         };
         described.working_on

@@ -163,6 +163,7 @@ impl Life {
             anew: !known,
             instance: None,
             session_ms: None,
+            profile: None,
         };
         match self.ask(request)? {
             Ok(GroupReply::Joined { member_epoch, partitions, .. }) => {
@@ -203,6 +204,7 @@ impl Life {
             member_epoch,
             again: false,
             instance: None,
+            annotation: None,
         };
         match self.ask(commit)? {
             Ok(_) => {

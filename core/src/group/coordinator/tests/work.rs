@@ -518,7 +518,7 @@ fn a_group_that_was_given_the_usual_settings_is_there_until_it_is_deleted() {
     let mut shop = shop(&[]);
     let is_there = |shop: &mut Shop| {
         shop.step(Input::Tick);
-        shop.request(GroupRequest::Describe { group: group() }).is_ok()
+        shop.request(GroupRequest::Describe { group: group(), details: false }).is_ok()
     };
     while shop.start == 0 {
         shop.configure(SettingsChange::default());

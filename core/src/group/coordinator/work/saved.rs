@@ -3,6 +3,7 @@
 use crate::Mono;
 use crate::backup::Progress;
 use crate::group::coordinator::Groups;
+use crate::group::kafka::Annotation;
 use crate::group::queue::Queue;
 use crate::group::records::{Finished, Position};
 use crate::group::{GroupError, GroupReply, Reader};
@@ -15,6 +16,8 @@ impl Groups {
             let (partition, committed) = (*partition, finished.offset);
             let mut progress =
                 Progress { topic: name_of(*topic)?, partition, committed, ..Progress::default() };
+            // Leader epochs start again in a restored cluster.
+            progress.metadata.clone_from(&finished.annotation.metadata);
             match reader {
                 Reader::Group(group) => {
                     if let Some(queue) = self.queue(group, *topic, partition) {
@@ -50,10 +53,10 @@ impl Groups {
                 Some(queue) => queue.lacks(saved),
                 None => has_jobs && Queue::behind(committed).lacks(saved),
             };
-            let reads =
-                self.expired(now, group).is_some_and(|(members, _)| members.topics.contains_key(&topic));
-            self.note_change(group);
-            if (advances || adds_jobs) && (reads || self.work.is_in_use(group, Some(topic))) {
+            self.expire_members(now, group);
+            if (advances || adds_jobs)
+                && (self.reads(group, topic) || self.work.is_in_use(group, Some(topic)))
+            {
                 return Err(GroupError::NotEmpty);
             }
             if adds_jobs {
@@ -68,7 +71,8 @@ impl Groups {
         }
         if advances {
             let by = saved.consumer_id.clone();
-            let finished = Finished { offset: saved.committed, member_epoch: 0, by };
+            let annotation = Annotation { metadata: saved.metadata.clone(), leader_epoch: None };
+            let finished = Finished { by, annotation, ..Finished::at(saved.committed) };
             self.next.records.push(self.positions.set(Position(reader, topic, partition), finished));
         }
         Ok(GroupReply::Done)
@@ -110,9 +114,12 @@ mod tests {
     fn imported_progress_is_logged_once_and_exported_as_it_was() {
         let consumer = Some(ConsumerId::try_from("c").unwrap());
         let single = Progress { group_id: None, consumer_id: consumer, ..queue(7, &[], &[]) };
-        for saved in
-            [queue(4, &[(6, 9), (10, 100)], &[5, 9]), queue(-1, &[], &[0]), queue(-1, &[], &[]), single]
-        {
+        for saved in [
+            queue(4, &[(6, 9), (10, 100)], &[5, 9]),
+            queue(-1, &[], &[0]),
+            Progress { metadata: "m".to_owned(), ..queue(-1, &[], &[]) },
+            single,
+        ] {
             assert_eq!(imported(&[saved.clone(), saved.clone()]), (vec![saved], 1));
         }
     }

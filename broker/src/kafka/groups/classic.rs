@@ -1,0 +1,178 @@
+//! The classic group protocol.
+//!
+//! With Kafka's standard assignors, the coordinator assigns the partitions, so that HTTP consumers can share the group. No member is
+//! told to lead, and only those whose share changes join again. With any other assignor, a member assigns, as in Kafka.
+
+use super::super::{Begun, Conversation, deferred, now};
+use super::{member, member_code, outcome};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::members::{Member, Refused, Subscriptions};
+use pubsub_core::group::GroupError;
+use pubsub_core::group::classic::MemberError;
+use pubsub_core::group::kafka::{CONSUMER, Join, Opaque, new_member_id};
+use pubsub_core::ids::ConsumerId;
+use pubsub_core::kafka::Code;
+use pubsub_core::kafka::codec::{Reader, Writer};
+use pubsub_core::kafka::groups::{self, JoinGroup, Joined, SyncGroup};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// What a connection has done in a group.
+#[derive(Default)]
+pub(in crate::kafka) struct MemberState {
+    has_been_member: AtomicBool,
+    /// The member id that it was last given, until a join with that id has succeeded.
+    issued: Mutex<Option<ConsumerId>>,
+}
+
+impl MemberState {
+    fn issued(&self) -> std::sync::MutexGuard<'_, Option<ConsumerId>> {
+        self.issued.lock().expect("no holder of this lock panics")
+    }
+}
+
+impl Conversation {
+    pub(super) fn join_group(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let asked = JoinGroup::read(request, v)?;
+        let refuse = |to, code, member: &str| Ok(now(to, |to| groups::join_group(to, v, Err(code), member)));
+        let Some((assignor, _)) = asked.protocols.first().filter(|_| !asked.kind.is_empty()) else {
+            return refuse(to, Code::InconsistentGroupProtocol, asked.member);
+        };
+        let id = match asked.member {
+            "" => new_member_id(&self.client, asked.instance, uuid::Uuid::new_v4()),
+            given => given.try_into().ok(),
+        };
+        let Some(id) = id else {
+            return refuse(
+                to,
+                if asked.member.is_empty() { Code::InvalidRequest } else { Code::UnknownMemberId },
+                "",
+            );
+        };
+        // The client keeps its id even if the response to its join is lost. Older clients do not understand this error.
+        if asked.member.is_empty() && asked.instance.is_none() && v >= 4 {
+            *self.member.issued() = Some(id.clone());
+            return refuse(to, Code::MemberIdRequired, id.as_str());
+        }
+        let protocols =
+            asked.protocols.iter().map(|(name, input)| ((*name).to_owned(), Opaque(input.to_vec().into())));
+        let join = Join {
+            is_new: asked.member.is_empty() || self.member.issued().as_ref() == Some(&id),
+            profile: self.profile(id, assignor),
+            kind: asked.kind.to_owned(),
+            protocols: protocols.collect(),
+            session_ms: asked.session_ms,
+            rebalance_ms: asked.rebalance_ms,
+        };
+        let (topics, is_standard) = (asked.subscription()?, asked.is_standard());
+        let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
+        let (group, given) = (asked.group.to_owned(), asked.member.to_owned());
+        Ok(deferred(async move {
+            let (id, kind) = (join.profile.id.clone(), join.kind.clone());
+            match join_either(&service, &cx, &group, join, topics, is_standard).await {
+                Ok(joined) => {
+                    state.issued().take_if(|issued| *issued == id);
+                    groups::join_group(&mut to, v, Ok((&kind, &joined)), id.as_str());
+                }
+                Err(refused) => groups::join_group(&mut to, v, Err(member_code(&refused)), &given),
+            }
+            to
+        }))
+    }
+
+    pub(super) fn sync_group(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let asked = SyncGroup::read(request, v)?;
+        let shares = asked.shares.iter().map(|(member, bytes)| {
+            let topics =
+                groups::assigned_topics(bytes).filter(|_| asked.kind.is_none_or(|kind| kind == CONSUMER));
+            ((*member).to_owned(), Opaque(bytes.to_vec().into()), topics.unwrap_or_default())
+        });
+        let (member, shares) = (member(&asked.member), shares.collect());
+        let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
+        Ok(deferred(async move {
+            let synced = match service.assignment(&cx, &member).await {
+                Ok(assignment) => {
+                    let indices =
+                        |partitions: Vec<u32>| partitions.into_iter().map(u32::cast_signed).collect();
+                    let topics =
+                        assignment.topics.into_iter().map(|(name, of)| (name.to_string(), indices(of)));
+                    let share = Opaque(groups::assignment(&topics.collect::<Vec<_>>()));
+                    Ok((CONSUMER.to_owned(), assignment.protocol, share))
+                }
+                Err(Refused::Member(MemberError::Unknown)) if service.has_kafka_groups() => {
+                    service.await_share(&cx, &member, shares).await.map_err(Refused::rejoin_if_assigned_to)
+                }
+                Err(refused) => Err(refused),
+            };
+            state.has_been_member.fetch_or(synced.is_ok(), Ordering::Relaxed);
+            groups::sync_group(&mut to, v, synced.map_err(|refused| member_code(&refused)));
+            to
+        }))
+    }
+
+    pub(super) fn heartbeat(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let member = member(&groups::Member::read(request)?);
+        let ((service, cx), state) = (self.caller(), Arc::clone(&self.member));
+        Ok(deferred(async move {
+            let code = match outcome(service.heartbeat(&cx, &member).await) {
+                // librdkafka ignores that error here, and reads on until its session ends. After this one it gives its
+                // partitions up, and is refused when it joins again.
+                Code::GroupAuthorizationFailed if state.has_been_member.swap(false, Ordering::Relaxed) => {
+                    Code::UnknownMemberId
+                }
+                code => code,
+            };
+            state.has_been_member.fetch_or(code == Code::None, Ordering::Relaxed);
+            groups::heartbeat(&mut to, v, code);
+            to
+        }))
+    }
+
+    pub(super) fn leave_group(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let (group, members) = groups::leave_group(request, v)?;
+        let ((service, cx), group) = (self.caller(), group.to_owned());
+        Ok(deferred(async move {
+            let (mut left, mut code) = (Vec::new(), Code::None);
+            for (id, instance) in members {
+                let name = instance.clone().filter(|_| id.is_empty()).unwrap_or_else(|| id.clone());
+                match outcome(
+                    service.leave(&cx, &Member { group: group.clone(), name, generation: -1 }).await,
+                ) {
+                    own @ (Code::None | Code::UnknownMemberId | Code::FencedInstanceId) => {
+                        left.push((id, instance, own))
+                    }
+                    of_group => {
+                        (code, left) = (of_group, Vec::new());
+                        break;
+                    }
+                }
+            }
+            groups::left(&mut to, v, code, &left);
+            to
+        }))
+    }
+}
+
+/// Joins as the member's assignor suggests. A group that already has members keeps its way, if the member can follow it.
+async fn join_either(
+    service: &Service,
+    cx: &Context,
+    group: &str,
+    join: Join,
+    topics: Option<Subscriptions>,
+    is_standard: bool,
+) -> Result<Joined, Refused> {
+    let by_member = async || service.join_to_assign(cx, group, join.clone()).await.map(Joined::ByMember);
+    let Some(topics) = topics else { return by_member().await };
+    if !is_standard && service.await_kafka_groups().await {
+        match by_member().await {
+            Err(Refused::Member(MemberError::Coordinator(GroupError::Polls))) => {}
+            joined => return joined,
+        }
+    }
+    match service.join(cx, group, &join, topics).await {
+        Err(Refused::Member(MemberError::Coordinator(GroupError::ClientAssigned))) => by_member().await,
+        joined => joined.map(|number| Joined::ByCoordinator(number, join.profile.assignor.clone())),
+    }
+}

@@ -1,0 +1,131 @@
+//! Committed offsets.
+
+use super::super::{Begun, Conversation, deferred, topic_code};
+use super::{member, member_code, outcome};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::members::Refused;
+use futures::future::join_all;
+use pubsub_core::group::GroupDescription;
+use pubsub_core::kafka::Code;
+use pubsub_core::kafka::codec::{Reader, Writer};
+use pubsub_core::kafka::groups::Places;
+use pubsub_core::kafka::groups::offsets::{self, Committed, Positions};
+use std::collections::BTreeMap;
+
+/// Groups of one `OffsetFetch` request that are looked up at a time.
+const LOOKUPS_MAX: usize = 32;
+
+impl Conversation {
+    pub(super) fn offset_commit(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let (whose, places) = offsets::commit(request, v)?;
+        let ((service, cx), member) = (self.caller(), member(&whose));
+        Ok(deferred(async move {
+            let all: Vec<_> = flat(&places)
+                .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
+                .collect();
+            let codes = match service.commit_all(&cx, &member, &all).await {
+                Ok(results) => results.into_iter().map(outcome).collect(),
+                Err(refused) => vec![member_code(&refused); all.len()],
+            };
+            offsets::committed(&mut to, v, &with_codes(&places, codes));
+            to
+        }))
+    }
+
+    pub(super) fn offset_delete(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
+        let (group, places) = offsets::delete(request)?;
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
+            let all: Vec<_> = flat(&places).map(|(name, partition, ())| (name, partition)).collect();
+            match service.delete_offsets(&cx, &group, &all).await {
+                Ok(results) => {
+                    let codes = results.into_iter().map(outcome).collect();
+                    offsets::deleted(&mut to, Code::None, &with_codes(&places, codes));
+                }
+                Err(refused) => offsets::deleted(&mut to, member_code(&refused), &Vec::new()),
+            }
+            to
+        }))
+    }
+
+    pub(super) fn offset_fetch(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let wanted: Vec<_> = offsets::fetch(request, v)?.into_iter().map(owned).collect();
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
+            let (mut all, mut wanted) = (Vec::new(), wanted.into_iter());
+            while wanted.len() > 0 {
+                let some = wanted.by_ref().take(LOOKUPS_MAX).map(|asked| positions(&service, &cx, asked));
+                all.extend(join_all(some).await);
+            }
+            offsets::positions(&mut to, v, &all);
+            to
+        }))
+    }
+}
+
+fn flat<T>(places: &Places<T>) -> impl Iterator<Item = (&str, u32, &T)> {
+    places
+        .iter()
+        .flat_map(|(name, all)| all.iter().map(move |(index, it)| (name.as_str(), index.cast_unsigned(), it)))
+}
+
+/// Pairs the partitions of a request with their results, which are in the order of [`flat`].
+fn with_codes<T>(places: &Places<T>, codes: Vec<Code>) -> Places<Code> {
+    let mut codes = codes.into_iter();
+    let of_topic = |(name, partitions): &(String, Vec<(i32, T)>)| {
+        (name.clone(), partitions.iter().map(|(index, _)| *index).zip(&mut codes).collect())
+    };
+    places.iter().map(of_topic).collect()
+}
+
+/// Whose offsets, and of which partitions of which topics.
+type Asked = (String, Option<Vec<(String, Vec<i32>)>>);
+
+fn owned((group, topics): offsets::Wanted<'_>) -> Asked {
+    let topics = topics.map(|all| all.into_iter().map(|(name, of)| (name.to_owned(), of)).collect());
+    (group.to_owned(), topics)
+}
+
+async fn positions(service: &Service, cx: &Context, (group, wanted): Asked) -> Positions {
+    // Version 1 has no error code for the group, and a missing partition would read as "no offset".
+    let refused = |error: Refused| {
+        let code = member_code(&error);
+        let failed = |indices: &[i32]| indices.iter().map(|index| (*index, Err(code))).collect();
+        let topics = wanted.iter().flatten().map(|(name, indices)| (name.clone(), failed(indices)));
+        Positions { group: group.clone(), code, topics: topics.collect() }
+    };
+    let (GroupDescription { committed, annotations, .. }, image) =
+        match service.group_state(cx, &group, false).await {
+            Ok((described, image)) => (described.unwrap_or_default(), image),
+            Err(error) => return refused(error),
+        };
+    let mut annotations: BTreeMap<_, _> =
+        annotations.into_iter().map(|(topic, index, it)| ((topic, index), it)).collect();
+    let mut known: BTreeMap<String, BTreeMap<i32, Committed>> = BTreeMap::new();
+    for (topic, partition, finished) in committed {
+        let Some(entry) = image.topics.get(&topic) else { continue };
+        let annotation = annotations.remove(&(topic, partition)).unwrap_or_default();
+        let of_topic = known.entry(entry.name.to_string()).or_default();
+        of_topic.insert(partition.cast_signed(), Committed { next: finished + 1, annotation });
+    }
+    let topics = match wanted {
+        None => {
+            let found = |(index, committed)| (index, Ok(Some(committed)));
+            known.into_iter().map(|(name, of)| (name, of.into_iter().map(found).collect())).collect()
+        }
+        Some(wanted) => {
+            let topic = |(name, indices): (String, Vec<i32>)| {
+                // A topic that does not exist has no offsets.
+                let seen = match service.topic_to_describe(cx, &name).map_err(|error| topic_code(&error)) {
+                    Ok(_) | Err(Code::UnknownTopicOrPartition) => Ok(()),
+                    Err(code) => Err(code),
+                };
+                let mut of = known.remove(&name).unwrap_or_default();
+                (name, indices.into_iter().map(|index| (index, seen.map(|()| of.remove(&index)))).collect())
+            };
+            wanted.into_iter().map(topic).collect()
+        }
+    };
+    Positions { group, code: Code::None, topics }
+}

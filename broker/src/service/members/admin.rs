@@ -1,0 +1,107 @@
+//! Groups as Kafka's tools see and change them.
+
+use super::{Refused, authorized_group};
+use crate::cluster::groups::coordinator;
+use crate::cluster::groups::members::ask;
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceResult, group as group_error};
+use pubsub_core::control::image::Image;
+use pubsub_core::group::kafka::{CONSUMER, Operation, Outcome, Summary};
+use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest};
+use pubsub_core::ids::{GroupId, TopicId};
+use pubsub_core::limits::GROUP_PARTITIONS;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl Service {
+    /// Lists the groups that the caller may use: those that this broker coordinates, or with `all` every group.
+    pub(crate) async fn summaries(
+        &self,
+        cx: &Context,
+        all: bool,
+    ) -> Result<Vec<(GroupId, Option<Summary>)>, Refused> {
+        // No broker would list the groups of a partition without a leader, as if they were gone.
+        let image = self.broker.image().ok_or(GroupError::Unavailable)?;
+        (0..GROUP_PARTITIONS)
+            .try_for_each(|at| coordinator(&image, at).map(drop))
+            .ok_or(GroupError::Unavailable)?;
+        let listed = match all {
+            true => ask(&self.broker, GroupRequest::List).await?,
+            false => self.broker.inner.groups.here(GroupRequest::List).await?,
+        };
+        let GroupReply::Listed { groups, active } = listed else {
+            return Err(GroupError::Unavailable.into());
+        };
+        let mut active: BTreeMap<_, _> = active.into_iter().collect();
+        let groups = groups.into_iter().filter(|group| cx.lists_group(group.as_str()));
+        Ok(groups.map(|group| (group.clone(), active.remove(&group))).collect())
+    }
+
+    /// Returns a group, if it exists, without the topics that the caller may not see; and an image that has the others.
+    pub(crate) async fn group_state(
+        &self,
+        cx: &Context,
+        group: &str,
+        details: bool,
+    ) -> Result<(Option<GroupDescription>, Arc<Image>), Refused> {
+        let group = authorized_group(cx, group)?;
+        let described = ask(&self.broker, GroupRequest::Describe { group, details }).await;
+        let image = self.broker.image().ok_or(GroupError::Unavailable)?;
+        match described {
+            Ok(GroupReply::Described(mut described)) => {
+                hide_details(cx, &mut described, &image);
+                cx.hide_unseen(&mut described, &image);
+                Ok((Some(described), image))
+            }
+            Err(GroupError::NotFound) => Ok((None, image)),
+            Ok(_) => Err(GroupError::Unavailable.into()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Deletes committed offsets, and returns one result for each partition. It requires what a reset does.
+    pub(crate) async fn delete_offsets(
+        &self,
+        cx: &Context,
+        group: &str,
+        partitions: &[(&str, u32)],
+    ) -> Result<Vec<Result<(), Refused>>, Refused> {
+        const ACTION: &str = "group.delete_offsets";
+        let may_manage = cx.audit_if_forbidden(ACTION, group, async { cx.may_manage_group(group) }).await;
+        may_manage.map_err(|_| Refused::Forbidden)?;
+        let id = GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)?;
+        let place = |(name, partition): &(&str, u32)| -> ServiceResult<_> {
+            cx.principal.may_reset(name)?;
+            self.topic_to_describe(cx, name)?.partition(*partition)
+        };
+        let places: Vec<_> = partitions.iter().map(place).collect();
+        let operation =
+            Operation::DeleteOffsets(places.iter().flatten().map(|at| (at.topic, at.partition)).collect());
+        let outcome = self.send_operation(id, operation).await;
+        cx.audit(ACTION, group, outcome.as_ref().err().map(group_error).as_ref());
+        let Outcome::InUse(in_use) = outcome? else { return Err(GroupError::Unavailable.into()) };
+        let results = places.into_iter().map(|place| match place {
+            Ok(at) if in_use.contains(&at.topic) => Err(Refused::Subscribed),
+            place => place.map(drop).map_err(Refused::Topic),
+        });
+        Ok(results.collect())
+    }
+}
+
+/// Removes the names of topics that the caller may not see from the details of members.
+fn hide_details(cx: &Context, group: &mut GroupDescription, image: &Image) {
+    let sees =
+        |topic: &TopicId| image.topics.get(topic).is_some_and(|entry| cx.lists_topic(entry.name.as_str()));
+    let is_consumer = group.summary.as_ref().is_some_and(|summary| summary.kind == CONSUMER);
+    let hides_bytes = is_consumer
+        && !group.members.iter().flat_map(|member| &member.assigned).all(|(topic, _)| sees(topic));
+    for details in group.members.iter_mut().filter_map(|member| member.details.as_mut()) {
+        details.topics.retain(sees);
+        details.target.retain(|(topic, _)| sees(topic));
+        details.opaque.take_if(|_| hides_bytes);
+        if let Some((_, subscription)) = &mut details.subscriber {
+            subscription.names.retain(|name| cx.lists_topic(name));
+        }
+    }
+}

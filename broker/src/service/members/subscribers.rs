@@ -1,0 +1,88 @@
+//! Members that use Kafka's consumer protocol (KIP-848). Every heartbeat resolves the subscription with the member's current grants.
+
+use super::Refused;
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::topics::Topic;
+use pubsub_core::group::GroupError;
+use pubsub_core::group::kafka::{Heartbeat, Operation, Outcome, Subscription};
+use pubsub_core::ids::TopicId;
+use regex::{Regex, RegexBuilder};
+use std::collections::BTreeMap;
+
+/// The size of a compiled regular expression. It bounds the time to match a name.
+const PATTERN_BYTES_MAX: usize = 256 << 10;
+
+impl Service {
+    /// Sends a heartbeat. Of its subscription, `changed` says whether the names and the pattern are given.
+    pub(crate) async fn consumer_heartbeat(
+        &self,
+        cx: &Context,
+        group: &str,
+        mut heartbeat: Heartbeat,
+        changed: (bool, bool),
+    ) -> Result<Outcome, Refused> {
+        if heartbeat.epoch > 0 && changed != (true, true) {
+            let stored =
+                self.coordinate(cx, group, Operation::Subscription(heartbeat.profile.id.clone())).await?;
+            let Outcome::Subscription(stored) = stored else { return Err(GroupError::Unavailable.into()) };
+            let given = heartbeat.subscription;
+            heartbeat.subscription = Subscription {
+                names: if changed.0 { given.names } else { stored.names },
+                pattern: if changed.1 { given.pattern } else { stored.pattern },
+            };
+        }
+        if heartbeat.epoch >= 0 {
+            cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
+            heartbeat.topics = self.resolve_subscription(cx, &heartbeat.subscription)?;
+        }
+        self.coordinate(cx, group, Operation::ConsumerHeartbeat(heartbeat)).await
+    }
+
+    /// A named topic requires its grant. A pattern matches only topics that the member may read.
+    fn resolve_subscription(
+        &self,
+        cx: &Context,
+        subscription: &Subscription,
+    ) -> Result<Vec<(TopicId, u32)>, Refused> {
+        let mut topics = BTreeMap::new();
+        let mut add = |topic: Option<Topic>| topics.extend(topic.map(|topic| (topic.id, topic.partitions())));
+        for name in &subscription.names {
+            add(self.subscribed_topic(cx, name)?);
+        }
+        if !subscription.pattern.is_empty() {
+            let pattern =
+                whole_names(&subscription.pattern).map_err(|error| Refused::Pattern(error.to_string()))?;
+            let image = self.broker.image().ok_or(GroupError::Unavailable)?;
+            let names = image.topics.values().map(|entry| entry.name.as_str());
+            names
+                .filter(|name| pattern.is_match(name))
+                .for_each(|name| add(self.topic_to_read(cx, name).ok()));
+        }
+        Ok(topics.into_iter().collect())
+    }
+}
+
+fn whole_names(pattern: &str) -> Result<Regex, regex::Error> {
+    let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
+    // Alone first, so that its parentheses cannot close the group around it.
+    compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::whole_names;
+
+    #[test]
+    fn a_pattern_must_match_a_whole_name_and_be_valid_alone() {
+        let pattern = whole_names(r"orders|pay\w+").unwrap();
+        assert_eq!(
+            ["orders", "orders2", "my-payments", "payments"].map(|name| pattern.is_match(name)),
+            [true, false, false, true]
+        );
+        for invalid in ["a)|(b", "[", "(a{1000}){1000}"] {
+            assert!(whole_names(invalid).is_err(), "{invalid}");
+        }
+    }
+}

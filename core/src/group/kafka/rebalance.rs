@@ -1,0 +1,358 @@
+//! A group whose members assign the work themselves, as in Kafka's classic protocol.
+//!
+//! Every change starts a rebalance: all members join again, one of them gets everybody's input and returns everybody's share.
+//! A member that waits asks repeatedly, which also renews its session. So nothing here waits, and timeouts are applied by the next
+//! request.
+
+use super::{Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, State, Summary, split};
+use crate::Mono;
+use crate::group::records::{self, Record};
+use crate::group::{GroupError, GroupMember};
+use crate::ids::{ConsumerId, GroupId};
+use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The size of all members' records. A description of the group, which has all of it, must fit one frame of a link.
+const GROUP_BYTES_MAX: usize = 8 << 20;
+
+/// The group's own record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::group) struct Header {
+    kind: String,
+    generation: i32,
+    state: State,
+    protocol: String,
+    /// The leader's name.
+    leader: Option<ConsumerId>,
+}
+
+/// One member's record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::group) struct Member {
+    profile: Profile,
+    protocols: Vec<(String, Opaque)>,
+    session_ms: u64,
+    rebalance_ms: u64,
+    share: Share,
+    /// Whether it has joined in the current rebalance.
+    #[serde(skip)]
+    has_joined: bool,
+    #[serde(skip)]
+    expires: Mono,
+    /// The size of its record.
+    #[serde(skip)]
+    bytes: usize,
+}
+
+/// One group.
+#[derive(Clone, Debug, Default)]
+pub(in crate::group) struct Group {
+    header: Header,
+    /// By name, which is a static member's instance id.
+    members: BTreeMap<ConsumerId, Member>,
+    /// When the current state stops waiting for members.
+    deadline: Mono,
+    /// The header in the log, and the members whose records are out of date.
+    logged: Option<Header>,
+    changed: BTreeSet<ConsumerId>,
+}
+
+impl Member {
+    fn input(&self, protocol: &str) -> Option<&Opaque> {
+        self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, input)| input)
+    }
+
+    fn measured(mut self) -> Result<Self, GroupError> {
+        self.bytes = serde_json::to_vec(&self).expect("plain data").len();
+        if self.bytes > GROUP_RECORD_BYTES_MAX { Err(GroupError::Full) } else { Ok(self) }
+    }
+}
+
+impl Group {
+    pub(in crate::group) fn is_empty(&self) -> bool {
+        self.members.is_empty()
+    }
+
+    pub(in crate::group) fn generation(&self) -> u64 {
+        self.header.generation.unsigned_abs().into()
+    }
+
+    pub(in crate::group) fn replay_header(&mut self, header: Option<Header>) {
+        self.header = header.clone().unwrap_or_default();
+        self.logged = header;
+    }
+
+    pub(in crate::group) fn replay_member(&mut self, name: ConsumerId, member: Option<Member>) {
+        match member.and_then(|member| member.measured().ok()) {
+            Some(member) => self.members.insert(name, member),
+            None => self.members.remove(&name),
+        };
+    }
+
+    /// Returns whether the log has nothing of this group.
+    pub(in crate::group) fn is_forgotten(&self) -> bool {
+        self.is_empty() && self.logged.is_none()
+    }
+
+    /// Gives every member a fresh session, and repeats a rebalance that the previous coordinator had not finished.
+    pub(in crate::group) fn begin(&mut self, now: Mono) {
+        self.members.values_mut().for_each(|member| member.expires = now + member.session_ms);
+        if self.header.state != State::Stable {
+            self.enter(now, State::Preparing);
+        }
+    }
+
+    /// Removes members whose session has ended, and those that a rebalance has waited for long enough.
+    pub(in crate::group) fn expire(&mut self, now: Mono) {
+        let (Header { state, leader, .. }, is_late) = (self.header.clone(), now >= self.deadline);
+        self.remove(now, |name, member| {
+            let is_awaited = match state {
+                State::Preparing => !member.has_joined,
+                State::Completing => leader.as_ref() == Some(name),
+                State::Stable => false,
+            };
+            member.expires <= now || (is_late && is_awaited)
+        });
+    }
+
+    pub(in crate::group) fn join(&mut self, now: Mono, join: Join) -> Result<Outcome, GroupError> {
+        let Join { profile, is_new, kind, protocols, session_ms, rebalance_ms } = join;
+        let (id, name) = (profile.id.clone(), split(&profile.id).0);
+        if !is_new {
+            self.renew(now, &id)?;
+        }
+        let others = || self.members.iter().filter(|(other, _)| **other != name).map(|(_, member)| member);
+        let is_shared = |protocol: &str| others().all(|member| member.input(protocol).is_some());
+        let is_other_kind = kind != self.header.kind;
+        if !protocols.iter().any(|(protocol, _)| is_shared(protocol))
+            || (is_other_kind && others().count() > 0)
+        {
+            return Err(GroupError::InconsistentProtocol);
+        }
+        let known = self.members.get(&name);
+        let session_ms = session_ms.clamp(GROUP_SESSION_MS_MIN, GROUP_SESSION_MS_MAX);
+        let share = known.map(|known| known.share.clone()).unwrap_or_default();
+        let (has_joined, expires) = (false, now + session_ms);
+        let member =
+            Member { profile, protocols, session_ms, rebalance_ms, share, has_joined, expires, bytes: 0 };
+        let member = member.measured()?;
+        if others().map(|other| other.bytes).sum::<usize>() + member.bytes > GROUP_BYTES_MAX {
+            return Err(GroupError::Full);
+        }
+        let keeps_generation =
+            !is_other_kind && known.is_some_and(|known| self.keeps_generation(known, &member));
+        self.members.insert(name.clone(), member);
+        self.changed.insert(name);
+        self.header.kind = kind;
+        if !keeps_generation {
+            self.prepare(now);
+        }
+        self.await_join(now, &id)
+    }
+
+    /// Returns whether a known member's join needs no rebalance.
+    fn keeps_generation(&self, before: &Member, after: &Member) -> bool {
+        let is_stable = self.header.state == State::Stable;
+        if before.profile.id != after.profile.id {
+            // A static member was restarted. A leader that is still assigning would name its old id.
+            return is_stable && after.input(&self.header.protocol).is_some();
+        }
+        // The leader joins again when it sees a reason to assign again. Others may only have lost a response.
+        let is_leader = self.header.leader == Some(split(&after.profile.id).0);
+        before.protocols == after.protocols && !(is_stable && is_leader)
+    }
+
+    /// A member that still waits in its join counts as joined in any rebalance, also in one that began meanwhile.
+    pub(in crate::group) fn await_join(&mut self, now: Mono, id: &ConsumerId) -> Result<Outcome, GroupError> {
+        self.renew(now, id)?.has_joined = true;
+        self.complete(now);
+        let Header { generation, state, protocol, leader, .. } = &self.header;
+        let leader = leader.as_ref().and_then(|name| self.members.get(name));
+        let Some(leader) = leader.filter(|_| *state != State::Preparing) else { return Ok(Outcome::Pending) };
+        let members = self.members.values().filter(|_| leader.profile.id == *id);
+        let input = |member: &Member| member.input(protocol).cloned().unwrap_or_default();
+        Ok(Outcome::Joined(Generation {
+            number: *generation,
+            protocol: protocol.clone(),
+            leader: leader.profile.id.clone(),
+            is_assigned: *state == State::Stable,
+            members: members.map(|member| (member.profile.id.clone(), input(member))).collect(),
+        }))
+    }
+
+    pub(in crate::group) fn sync(
+        &mut self,
+        now: Mono,
+        (id, generation): (&ConsumerId, i32),
+        shares: Vec<(ConsumerId, Share)>,
+    ) -> Result<Outcome, GroupError> {
+        self.heartbeat(now, (id, generation))?;
+        let name = split(id).0;
+        if self.header.state == State::Completing {
+            if self.header.leader.as_ref() != Some(&name) {
+                return Ok(Outcome::Pending);
+            }
+            self.assign(shares.into_iter().collect())?;
+        }
+        let Header { kind, protocol, .. } = self.header.clone();
+        Ok(Outcome::Synced(kind, protocol, self.members[&name].share.bytes.clone()))
+    }
+
+    fn assign(&mut self, mut shares: BTreeMap<ConsumerId, Share>) -> Result<(), GroupError> {
+        let assigned = self.members.iter().map(|(name, member)| {
+            let share = shares.remove(&member.profile.id).unwrap_or_default();
+            Ok((name.clone(), Member { share, ..member.clone() }.measured()?))
+        });
+        let assigned = assigned.collect::<Result<BTreeMap<_, _>, GroupError>>()?;
+        if assigned.values().map(|member| member.bytes).sum::<usize>() > GROUP_BYTES_MAX {
+            return Err(GroupError::Full);
+        }
+        self.changed.extend(assigned.keys().cloned());
+        (self.members, self.header.state) = (assigned, State::Stable);
+        Ok(())
+    }
+
+    pub(in crate::group) fn heartbeat(
+        &mut self,
+        now: Mono,
+        member: (&ConsumerId, i32),
+    ) -> Result<(), GroupError> {
+        self.check(now, member, State::Preparing)
+    }
+
+    /// Members commit before they join again, but not between their join and their new share.
+    pub(in crate::group) fn may_commit(
+        &mut self,
+        now: Mono,
+        member: (&ConsumerId, i32),
+    ) -> Result<(), GroupError> {
+        self.check(now, member, State::Completing)
+    }
+
+    fn check(
+        &mut self,
+        now: Mono,
+        (id, generation): (&ConsumerId, i32),
+        busy: State,
+    ) -> Result<(), GroupError> {
+        self.renew(now, id)?;
+        if generation != self.header.generation {
+            return Err(GroupError::Fenced);
+        }
+        if self.header.state == busy { Err(GroupError::Rebalancing) } else { Ok(()) }
+    }
+
+    pub(in crate::group) fn leave(&mut self, now: Mono, id: &ConsumerId) -> Result<(), GroupError> {
+        if !self.members.contains_key(id) {
+            self.renew(now, id)?;
+        }
+        self.remove(now, |name, member| name == id || member.profile.id == *id);
+        Ok(())
+    }
+
+    fn renew(&mut self, now: Mono, id: &ConsumerId) -> Result<&mut Member, GroupError> {
+        let member = self.members.get_mut(&split(id).0).ok_or(GroupError::UnknownMember)?;
+        if member.profile.id != *id {
+            return Err(GroupError::TakenOver);
+        }
+        member.expires = now + member.session_ms;
+        Ok(member)
+    }
+
+    fn remove(&mut self, now: Mono, goes: impl Fn(&ConsumerId, &Member) -> bool) {
+        let gone: Vec<_> = self.members.extract_if(.., |name, member| goes(name, member)).collect();
+        if !gone.is_empty() {
+            self.changed.extend(gone.into_iter().map(|(name, _)| name));
+            self.prepare(now);
+            self.complete(now);
+        }
+    }
+
+    fn prepare(&mut self, now: Mono) {
+        if self.header.state != State::Preparing {
+            self.members.values_mut().for_each(|member| member.has_joined = false);
+            self.enter(now, State::Preparing);
+        }
+    }
+
+    fn enter(&mut self, now: Mono, state: State) {
+        self.header.state = state;
+        self.deadline =
+            now + self.members.values().map(|member| member.rebalance_ms).max().unwrap_or_default();
+    }
+
+    /// Begins the next generation if every member has joined.
+    fn complete(&mut self, now: Mono) {
+        if self.header.state != State::Preparing || !self.members.values().all(|member| member.has_joined) {
+            return;
+        }
+        let Some(first) = self.members.keys().next() else { return };
+        let leader = self.header.leader.take().filter(|leader| self.members.contains_key(leader));
+        self.header.leader = leader.or(Some(first.clone()));
+        self.header.protocol = self.elected_protocol();
+        self.header.generation = self.header.generation.checked_add(1).unwrap_or(1);
+        self.enter(now, State::Completing);
+    }
+
+    /// Each member votes for the first of its assignors that all members have.
+    fn elected_protocol(&self) -> String {
+        let mut support = BTreeMap::<&str, usize>::new();
+        for (protocol, _) in self.members.values().flat_map(|member| &member.protocols) {
+            *support.entry(protocol).or_default() += 1;
+        }
+        let mut votes = BTreeMap::<&str, usize>::new();
+        for member in self.members.values() {
+            let names = member.protocols.iter().map(|(name, _)| name.as_str());
+            if let Some(name) = names.into_iter().find(|name| support[name] >= self.members.len()) {
+                *votes.entry(name).or_default() += 1;
+            }
+        }
+        votes.into_iter().max_by_key(|(_, count)| *count).map(|(name, _)| name.to_owned()).unwrap_or_default()
+    }
+
+    /// Returns the records of what has changed. A coordinator may be lost after any of them, so the log calls the group stable
+    /// only behind all its shares, and no longer does before a member is added or removed.
+    pub(in crate::group) fn take_changes(&mut self, group: &GroupId) -> Vec<Record> {
+        let changed = std::mem::take(&mut self.changed).into_iter();
+        let mut all: Vec<_> =
+            changed.map(|name| records::of_member(group, &name, self.members.get(&name))).collect();
+        let header = Some(self.header.clone()).filter(|_| !self.is_empty());
+        if header != self.logged {
+            let is_first = header.as_ref().is_some_and(|header| header.state != State::Stable);
+            all.insert(if is_first { 0 } else { all.len() }, records::of_rebalance(group, header.as_ref()));
+            self.logged = header;
+        }
+        all
+    }
+
+    /// Returns the records of everything.
+    pub(in crate::group) fn snapshot(&self, group: &GroupId) -> impl Iterator<Item = Record> {
+        let members = self.members.iter().map(|(name, member)| records::of_member(group, name, Some(member)));
+        members.chain([records::of_rebalance(group, Some(&self.header))])
+    }
+
+    pub(in crate::group) fn summary(&self) -> Summary {
+        let Header { kind, protocol, state, .. } = self.header.clone();
+        Summary { kind, protocol, state, has_subscribers: false }
+    }
+
+    pub(in crate::group) fn describe(&self, now: Mono, details: bool) -> Vec<GroupMember> {
+        let none = Share::default();
+        let describe = |(name, member): (&ConsumerId, &Member)| {
+            let share = if self.header.state == State::Stable { &member.share } else { &none };
+            let input = member.input(&self.header.protocol).cloned().unwrap_or_default();
+            GroupMember {
+                consumer: name.clone(),
+                assigned: share.partitions.iter().copied().collect(),
+                expires_in_ms: member.expires.saturating_sub(now),
+                details: details.then(|| MemberDetails {
+                    profile: Some(member.profile.clone()),
+                    opaque: Some((input, share.bytes.clone())),
+                    ..MemberDetails::default()
+                }),
+            }
+        };
+        self.members.iter().map(describe).collect()
+    }
+}

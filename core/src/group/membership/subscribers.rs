@@ -1,0 +1,209 @@
+//! Members that use Kafka's consumer protocol (KIP-848): one heartbeat joins all topics, and reports what the member still reads.
+//!
+//! A partition is released in two steps. A response leaves it out, and a later heartbeat no longer lists it. One step would not do:
+//! the member may not list a partition because it has not begun to read it yet (G1).
+
+use super::{Joining, KafkaMember, Membership};
+use crate::Mono;
+use crate::group::kafka::{Heartbeat, Outcome, Partitions, Subscription, UNIFORM};
+use crate::group::{GroupError, Held};
+use crate::ids::{ConsumerId, TopicId};
+use crate::limits::GROUP_RECORD_BYTES_MAX;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The session timeout, ms. Clients of this protocol do not choose it.
+pub(in crate::group) const SESSION_MS: u64 = 45_000;
+/// The epoch of a static member that will return.
+const AWAY: i32 = -2;
+
+/// One such member.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::group) struct Subscriber {
+    /// The group's epoch when it joined, and when its topics or partitions last changed.
+    joined: u64,
+    epoch: u64,
+    pub(super) subscription: Subscription,
+    rebalance_ms: u64,
+    /// The partitions that it was last told to read.
+    told: BTreeMap<TopicId, Vec<u32>>,
+    is_away: bool,
+    #[serde(skip)]
+    pub(super) expires: Mono,
+    /// When it must have given up the partitions that it was told to.
+    #[serde(skip)]
+    revoke_by: Option<Mono>,
+}
+
+impl Subscriber {
+    pub(super) fn epoch(&self) -> i32 {
+        if self.is_away { AWAY } else { i32::try_from(self.epoch).unwrap_or(i32::MAX) }
+    }
+
+    pub(super) fn renew(&mut self, now: Mono) {
+        self.expires = self.revoke_by.unwrap_or(Mono::MAX).min(now + SESSION_MS);
+    }
+}
+
+fn of_topic(partitions: &Partitions, topic: TopicId) -> impl Iterator<Item = u32> {
+    partitions.range((topic, 0)..=(topic, u32::MAX)).map(|(_, partition)| *partition)
+}
+
+impl Membership {
+    /// Returns the name of the subscriber that has this member id.
+    pub(in crate::group) fn subscriber(&self, id: &str) -> Option<(&ConsumerId, &Subscriber)> {
+        let (name, member) = self.kafka.iter().find(|(_, member)| member.profile.id.as_str() == id)?;
+        Some((name, member.subscriber.as_ref()?))
+    }
+
+    pub(in crate::group) fn subscription(&self, id: &ConsumerId) -> Option<Subscription> {
+        Some(self.subscriber(id.as_str())?.1.subscription.clone())
+    }
+
+    /// Handles a heartbeat. A member that does not fit, or has lost a topic's membership to another process, is removed.
+    pub(in crate::group) fn heartbeat(
+        &mut self,
+        now: Mono,
+        heartbeat: &Heartbeat,
+        epochs: &mut u64,
+    ) -> Result<Outcome, GroupError> {
+        let (name, mut subscriber) = self.identify(heartbeat)?;
+        let mut profile = heartbeat.profile.clone();
+        if let Some(known) = self.kafka.get(&name).filter(|_| profile.assignor.is_empty()) {
+            profile.assignor.clone_from(&known.profile.assignor);
+        }
+        if profile.assignor.is_empty() {
+            profile.assignor = UNIFORM.to_owned();
+        }
+        let left = Outcome::Assigned { epoch: heartbeat.epoch, partitions: None, is_waiting: false };
+        let before = self.kafka.get(&name).cloned();
+        let outcome = match heartbeat.epoch {
+            AWAY if name != profile.id => {
+                subscriber.is_away = true;
+                Ok(left)
+            }
+            ..0 => {
+                self.leave((&name, None), None, epochs);
+                return Ok(left);
+            }
+            _ => {
+                // Its assignor must be known while it joins, and it must stay a member while it has no topic.
+                let member =
+                    KafkaMember { profile: profile.clone(), subscriber: Some(Subscriber::default()) };
+                self.kafka.insert(name.clone(), member);
+                self.reconcile(now, (&name, &mut subscriber), heartbeat, epochs)
+            }
+        };
+        subscriber.renew(now);
+        let after = KafkaMember { profile, subscriber: Some(subscriber) };
+        let is_changed = before.is_none_or(|before| before.stored() != after.stored());
+        self.kafka.insert(name.clone(), after);
+        self.changed |= is_changed;
+        let fits = !is_changed || self.bytes() <= GROUP_RECORD_BYTES_MAX * 3 / 4;
+        let outcome = if fits { outcome } else { Err(GroupError::Full) };
+        outcome.inspect_err(|_| self.leave((&name, None), None, epochs))
+    }
+
+    /// Returns the name and state of a heartbeat's sender.
+    fn identify(&self, heartbeat: &Heartbeat) -> Result<(ConsumerId, Subscriber), GroupError> {
+        let id = &heartbeat.profile.id;
+        if heartbeat.epoch == 0 {
+            let name = heartbeat.instance.as_ref().unwrap_or(id);
+            let other = self.kafka.get(name).filter(|member| member.profile.id != *id);
+            if other.and_then(|other| other.subscriber.as_ref()).is_some_and(|other| !other.is_away) {
+                return Err(GroupError::InstanceInUse);
+            }
+            return Ok((name.clone(), Subscriber::default()));
+        }
+        let Some((name, subscriber)) = self.subscriber(id.as_str()) else {
+            let is_replaced = heartbeat.instance.as_ref().is_some_and(|name| self.kafka.contains_key(name));
+            return Err(if is_replaced { GroupError::TakenOver } else { GroupError::UnknownMember });
+        };
+        // An older epoch means that a response was lost.
+        let is_current =
+            |epoch| !subscriber.is_away && (subscriber.joined..=subscriber.epoch).contains(&epoch);
+        if u64::try_from(heartbeat.epoch).is_ok_and(|epoch| !is_current(epoch)) {
+            return Err(GroupError::Fenced);
+        }
+        Ok((name.clone(), subscriber.clone()))
+    }
+
+    /// Joins or renews the subscribed topics, and leaves the others once their partitions are given up.
+    fn reconcile(
+        &mut self,
+        now: Mono,
+        (name, subscriber): (&ConsumerId, &mut Subscriber),
+        heartbeat: &Heartbeat,
+        epochs: &mut u64,
+    ) -> Result<Outcome, GroupError> {
+        let (anew, profile) = (heartbeat.epoch == 0, self.kafka[name].profile.clone());
+        let wanted: BTreeMap<TopicId, u32> = heartbeat.topics.iter().copied().collect();
+        let joined = self.topics.iter().filter(|(_, sharing)| sharing.members.contains_key(name));
+        let topics: BTreeSet<TopicId> =
+            joined.map(|(topic, _)| topic).chain(wanted.keys()).copied().collect();
+        let (mut told, mut has_new_topic) = (BTreeMap::new(), anew);
+        if anew {
+            self.begin_epoch(epochs);
+        }
+        for topic in topics {
+            let member =
+                self.topics.get(&topic).and_then(|sharing| sharing.members.get(name)).filter(|_| !anew);
+            let mut holds: Vec<u32> =
+                member.iter().flat_map(|member| member.assigned.keys().copied()).collect();
+            if let Some(owned) = &heartbeat.owned {
+                let was_told = subscriber.told.get(&topic).into_iter().flatten().copied();
+                let kept: BTreeSet<u32> = of_topic(owned, topic).chain(was_told).collect();
+                holds.retain(|partition| kept.contains(partition));
+            }
+            let count = wanted.get(&topic).copied();
+            if count.is_none() && holds.is_empty() {
+                self.leave((name, Some(topic)), None, epochs);
+                continue;
+            }
+            has_new_topic |= member.is_none();
+            // Without `owned`, the membership is only renewed.
+            let held = member.map(|_| Held { member_epoch: subscriber.epoch, owned: count.map(|_| holds) });
+            let joining = Joining {
+                consumer: name,
+                topic,
+                partitions: count.unwrap_or_default(),
+                standby: true,
+                held: held.as_ref(),
+                anew: held.is_none(),
+                instance: None,
+                session_ms: Some(SESSION_MS),
+                profile: Some(&profile),
+            };
+            let given = self.join(now, &joining, epochs)?;
+            if count.is_some() && !given.is_empty() {
+                told.insert(topic, given);
+            }
+        }
+        if has_new_topic || told != subscriber.told {
+            (subscriber.told, subscriber.epoch) = (told, self.epoch);
+        }
+        if anew {
+            subscriber.joined = self.epoch;
+        }
+        subscriber.subscription.clone_from(&heartbeat.subscription);
+        subscriber.rebalance_ms = heartbeat.rebalance_ms.unwrap_or(subscriber.rebalance_ms);
+        Ok(self.assigned(now, name, subscriber))
+    }
+
+    /// Returns the response to a heartbeat, and starts or stops the timeout for giving up partitions.
+    ///
+    /// Every response has the partitions, because the previous one may have been lost between two brokers.
+    fn assigned(&self, now: Mono, name: &ConsumerId, subscriber: &mut Subscriber) -> Outcome {
+        let told =
+            subscriber.told.iter().flat_map(|(topic, all)| all.iter().map(|partition| (*topic, *partition)));
+        let (told, (assigned, target)) = (told.collect::<Partitions>(), self.partitions_of(name));
+        let deadline = subscriber.revoke_by.unwrap_or(now + subscriber.rebalance_ms);
+        subscriber.revoke_by = (assigned != told).then_some(deadline);
+
+        Outcome::Assigned {
+            epoch: subscriber.epoch(),
+            is_waiting: !target.is_subset(&assigned),
+            partitions: Some(told),
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Committing, fetching and deleting offsets.
+
+use super::super::codec::{Malformed, Reader, Writer};
+use super::super::{Code, repeats};
+use super::{Member, Places};
+use crate::group::kafka::Annotation;
+
+/// A committed offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Committed {
+    /// The offset of the next record to read.
+    pub next: i64,
+    /// What the client stores with it.
+    pub annotation: Annotation,
+}
+
+/// Reads the positions that somebody commits: the next record of each partition.
+///
+/// # Errors
+/// [`Malformed`].
+pub fn commit<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Member<'a>, Places<Committed>), Malformed> {
+    let member = Member::read(from)?;
+    if v >= 7 {
+        let _instance = from.nullable_string()?;
+    }
+    if v <= 4 {
+        let _retention_ms = from.i64()?;
+    }
+    let partition = |from: &mut Reader<'a>| {
+        let (index, next) = (from.i32()?, from.i64()?);
+        let leader_epoch = Some(if v >= 6 { from.i32()? } else { -1 }).filter(|epoch| *epoch >= 0);
+        let metadata = from.nullable_string()?.unwrap_or_default().to_owned();
+        from.tags()?;
+        Ok((index, Committed { next, annotation: Annotation { metadata, leader_epoch } }))
+    };
+    let topics = from.list(|from| {
+        let topic = (from.string()?.to_owned(), from.list(partition)?.unwrap_or_default());
+        from.tags()?;
+        Ok(topic)
+    });
+    Ok((member, repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last)))
+}
+
+/// Writes which positions were kept.
+pub fn committed(to: &mut Writer, v: i16, all: &Places<Code>) {
+    if v >= 3 {
+        to.i32(0);
+    }
+    results(to, all);
+}
+
+/// Reads the group and the partitions of an `OffsetDelete` request.
+///
+/// # Errors
+/// [`Malformed`].
+pub fn delete(from: &mut Reader<'_>) -> Result<(String, Places<()>), Malformed> {
+    let (group, partition) = (from.string()?.to_owned(), |from: &mut Reader<'_>| Ok((from.i32()?, ())));
+    let topics = from.list(|from| Ok((from.string()?.to_owned(), from.list(partition)?.unwrap_or_default())));
+    Ok((group, repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last)))
+}
+
+/// Writes which offsets were deleted.
+pub fn deleted(to: &mut Writer, code: Code, all: &Places<Code>) {
+    results(to.i16(code as i16).i32(0), all);
+}
+
+fn results(to: &mut Writer, all: &Places<Code>) {
+    to.list(all, |to, (topic, partitions)| {
+        to.string(topic).list(partitions, |to, (index, code)| {
+            to.i32(*index).i16(*code as i16).tags();
+        });
+        to.tags();
+    });
+    to.tags();
+}
+
+/// Whose positions are asked for, and of which partitions; `None`: of all that have one.
+pub type Wanted<'a> = (&'a str, Option<Vec<(&'a str, Vec<i32>)>>);
+
+/// Reads whose positions are asked for.
+///
+/// # Errors
+/// [`Malformed`].
+pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<Wanted<'a>>, Malformed> {
+    let topics = |from: &mut Reader<'a>| {
+        from.list(|from| {
+            let topic = (from.string()?, from.list(Reader::i32)?.unwrap_or_default());
+            from.tags()?;
+            Ok(topic)
+        })
+    };
+    if v < 8 {
+        return Ok(vec![(from.string()?, topics(from)?.map(repeats::indices))]);
+    }
+    let groups = from.list(|from| {
+        let name = from.string()?;
+        if v >= 9 {
+            let _member_and_epoch = (from.nullable_string()?, from.i32()?);
+        }
+        let group = (name, topics(from)?);
+        from.tags()?;
+        Ok(group)
+    });
+    let groups = repeats::merged(groups?.unwrap_or_default(), |earlier, later| match (earlier, later) {
+        (Some(earlier), Some(later)) => earlier.extend(later),
+        (earlier, _) => *earlier = None,
+    });
+    Ok(groups.into_iter().map(|(group, topics)| (group, topics.map(repeats::indices))).collect())
+}
+
+/// The positions of one group, or why they can't be told.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Positions {
+    /// Of which group.
+    pub group: String,
+    /// Whether they are known.
+    pub code: Code,
+    /// The offset of each partition that has one, or why it is withheld.
+    pub topics: Places<Result<Option<Committed>, Code>>,
+}
+
+/// Writes positions.
+pub fn positions(to: &mut Writer, v: i16, groups: &[Positions]) {
+    let topics = |to: &mut Writer, all: &Positions| {
+        to.list(&all.topics, |to, (topic, partitions)| {
+            to.string(topic).list(partitions, |to, (index, offset)| {
+                let committed = offset.as_ref().ok().and_then(Option::as_ref);
+                to.i32(*index).i64(committed.map_or(-1, |it| it.next));
+                if v >= 5 {
+                    to.i32(committed.and_then(|it| it.annotation.leader_epoch).unwrap_or(-1));
+                }
+                to.string(committed.map_or("", |it| &it.annotation.metadata));
+                to.i16(offset.as_ref().err().copied().unwrap_or(all.code) as i16).tags();
+            });
+            to.tags();
+        });
+    };
+    if v >= 3 {
+        to.i32(0);
+    }
+    if v >= 8 {
+        to.list(groups, |to, group| {
+            to.string(&group.group);
+            topics(to, group);
+            to.i16(group.code as i16).tags();
+        });
+    } else if let Some(group) = groups.first() {
+        topics(to, group);
+        if v >= 2 {
+            to.i16(group.code as i16);
+        }
+    }
+    to.tags();
+}
