@@ -75,6 +75,7 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
         Request::Describe(name) => ("GET", format!("/admin/topics/{}", escaped(name.as_str())), Value::Null),
         Request::Load => ("GET", format!("/admin/brokers/{to}/load"), Value::Null),
         Request::Propose { changes, timeout_ms, .. } => {
+            let changes = changes.iter().map(Change::without_extras).collect::<Option<Vec<_>>>()?;
             let (method, path, body) = match &changes[..] {
                 [change] => change_route(change),
                 changes => batch_route(changes)?,
@@ -86,7 +87,11 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
         | Request::ExportRecords(..)
         | Request::ImportRecords { .. }
         | Request::ExportProgress(_)
-        | Request::ExportDelayed(_) => return None,
+        | Request::ExportDelayed(_)
+        | Request::Purge { .. }
+        | Request::DropCached(_)
+        | Request::SearchTime(..)
+        | Request::CountBytes(..) => return None,
     };
     Some((RequestHead { method: method.to_owned(), path, headers }, body))
 }
@@ -96,7 +101,7 @@ type Route = (&'static str, String, Value);
 
 fn change_route(change: &Change) -> Route {
     match change {
-        Change::Topic { name, owner_uid, change } => {
+        Change::Topic { name, owner_uid, change, .. } => {
             let (method, mut path, body) = topic_route(name, change);
             if let Some(uid) = owner_uid {
                 path =

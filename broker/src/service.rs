@@ -20,6 +20,7 @@ mod peer_handlers;
 mod peer_requests;
 pub(crate) mod poll;
 pub(crate) mod publish;
+mod purge;
 pub(crate) mod queue;
 mod recovery;
 pub(crate) mod session;

@@ -46,6 +46,9 @@ use std::sync::Arc;
 pub use step::{Action, Input};
 use timers::Timer;
 
+/// The feature level from which records are deleted on request, so that a log can start inside a batch.
+pub const PURGE_LEVEL: u16 = 8;
+
 /// First pause before a broker that did not answer is tried again; doubles up to the maximum.
 const BACKOFF_MS: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 500;
@@ -257,6 +260,9 @@ pub struct ReplicaView {
     pub leader_epoch: LeaderEpoch,
     /// First offset held.
     pub log_start: Offset,
+    /// On the leader: records below it are deleted on disk here, on every live follower, and on every replica that could lead next.
+    #[serde(default)]
+    pub low_watermark: Offset,
     /// Records below it are committed and may be read.
     pub high_watermark: Offset,
     /// Records below it may have been acknowledged, as far as is known here: more than is known to be committed where a term

@@ -5,11 +5,14 @@
 //! new frame kind or a feature level, because an older broker closes the link on a request that it cannot parse.
 
 use crate::access::{Grant, Subject};
+use crate::control::Extras;
 use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
+use crate::record::timestamps::TimeQuery;
 use crate::wire::admin::{AlterTopicRequest, CreateTopicRequest};
 use crate::wire::error::Problem;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::ops::Range;
 
 /// What one broker asks another. The sender authorizes reads and imports; the controller authorizes a proposal again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,12 +50,27 @@ pub enum Request {
     ExportProgress(u64),
     /// Returns the [`crate::backup::DelayedPage`] at a cursor.
     ExportDelayed(u64),
+    /// Deletes the oldest records of a partition, and returns its low watermark. Needs [`crate::partition::PURGE_LEVEL`].
+    Purge {
+        /// A partition that the receiver leads.
+        partition: TopicPartition,
+        /// The first offset to keep; `None` for the high watermark.
+        before: Option<Offset>,
+        /// How long the leader may wait for its followers.
+        timeout_ms: u64,
+    },
+    /// Drops the receiver's cached records of a partition after a purge. Returns nothing, and needs the same level.
+    DropCached(TopicPartition),
+    /// Searches these committed offsets of the receiver's replica. Returns an optional [`crate::record::timestamps::Timestamped`].
+    SearchTime(TopicPartition, Range<Offset>, TimeQuery),
+    /// Returns about how many bytes these offsets take in the receiver's replicas. Counting may stop at the given number.
+    CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
 }
 
 impl Request {
     /// Returns whether a lost response leaves the outcome unknown.
     pub fn is_write(&self) -> bool {
-        matches!(self, Self::Propose { .. } | Self::ImportRecords { .. })
+        matches!(self, Self::Propose { .. } | Self::ImportRecords { .. } | Self::Purge { .. })
     }
 }
 
@@ -153,6 +171,9 @@ pub enum Change {
         owner_uid: Option<String>,
         /// The change.
         change: Box<TopicChange>,
+        /// What the change's own type has no field for.
+        #[serde(default, skip_serializing_if = "Extras::is_empty")]
+        extras: Extras,
     },
     /// Moves all replicas away from a broker.
     Drain(BrokerId),
@@ -169,7 +190,7 @@ pub enum Change {
 impl Change {
     /// Returns a change of a topic.
     pub fn topic(name: TopicName, owner_uid: Option<String>, change: TopicChange) -> Self {
-        Self::Topic { name, owner_uid, change: Box::new(change) }
+        Self::Topic { name, owner_uid, change: Box::new(change), extras: Extras::default() }
     }
 }
 

@@ -1,14 +1,145 @@
-//! Administration of partitions and of the cluster.
+//! Administration of partitions and of the cluster. Any broker serves these requests.
 
-use super::{Begun, Conversation};
+mod cluster;
+mod elections;
+mod partitions;
+mod reassignments;
+mod records;
+
+use super::{Begun, Conversation, millis};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::topics::Topic;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use pubsub_core::control::image::{Image, PartitionEntry};
+use pubsub_core::ids::BrokerId;
+use pubsub_core::kafka::answers::OfTopic;
+use pubsub_core::kafka::cluster::Outcome;
 use pubsub_core::kafka::codec::{Reader, Writer};
-use pubsub_core::kafka::{Api, HeadError};
+use pubsub_core::kafka::{Api, Code, HeadError};
+use pubsub_core::peer::{Change, TopicChange};
+use pubsub_core::wire::error::ErrorCode;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Bounds of a request's timeout. Clients send 0 when they do not want to wait for a change to spread, and still expect its result.
+const TIMEOUT_MIN: Duration = Duration::from_secs(5);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// Topics of a request, and partitions of each, that are changed concurrently.
+const AT_ONCE: usize = 16;
+
+/// An error code with its message.
+type Refused = (Code, Arc<str>);
+
+/// What a request needs after it has been read.
+struct Admin {
+    service: Service,
+    cx: Context,
+    deadline: Instant,
+}
 
 impl Conversation {
     /// Begins one of this module's requests.
     pub(super) fn admin_request(&self, api: Api, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
         match api {
+            Api::CreatePartitions => self.create_partitions(request, to),
+            Api::DeleteRecords => self.delete_records(request, to),
+            Api::ElectLeaders => self.elect_leaders(request, to, v),
+            Api::AlterPartitionReassignments => self.alter_reassignments(request, to),
+            Api::ListPartitionReassignments => self.list_reassignments(request, to),
+            Api::DescribeCluster => self.describe_cluster(request, to, v),
+            Api::DescribeAcls => self.describe_acls(request, to),
             _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
         }
     }
+
+    fn admin(&self, timeout_ms: i32) -> Admin {
+        let (service, cx) = self.caller();
+        Admin { service, cx, deadline: Instant::now() + millis(timeout_ms, TIMEOUT_MAX).max(TIMEOUT_MIN) }
+    }
+}
+
+/// A change of one existing partition.
+type PartitionChange<T> =
+    for<'a> fn(&'a Admin, &'a Topic, (u32, &'a PartitionEntry), T) -> BoxFuture<'a, Outcome>;
+
+impl Admin {
+    /// Changes each partition by itself, since each has its own result. `action` is for the audit log.
+    async fn change_partitions<T: Send + 'static>(
+        &self,
+        topics: Vec<OfTopic<T>>,
+        action: &'static str,
+        change: PartitionChange<T>,
+    ) -> Vec<OfTopic<Outcome>> {
+        let changes = topics.into_iter().map(|(name, partitions)| async move {
+            let topic = &self.topic(&name, action).await;
+            let changes = partitions.into_iter().map(|(index, wanted)| async move {
+                let outcome = async {
+                    let topic = topic.as_ref().map_err(Clone::clone)?;
+                    let unknown =
+                        || (Code::UnknownTopicOrPartition, "the topic has no such partition".into());
+                    change(self, topic, partition(topic, index).ok_or_else(unknown)?, wanted).await
+                };
+                (index, outcome.await)
+            });
+            let outcomes = concurrently(changes).await;
+            (name, outcomes)
+        });
+        concurrently(changes).await
+    }
+
+    async fn topic(&self, name: &str, action: &str) -> Result<Topic, Refused> {
+        let topic = self.service.topic_to_manage(&self.cx, name, action).await;
+        topic.map_err(|error| refused(&error, Code::InvalidRequest))
+    }
+
+    /// Changes a topic, and returns an image that has the change.
+    async fn change(&self, topic: &Topic, change: TopicChange) -> ServiceResult<Arc<Image>> {
+        let change = Change::topic(topic.name.clone(), None, change);
+        Ok(self.service.change(&self.cx, change, self.deadline).await?.1)
+    }
+}
+
+/// Returns the results in order. Each future is created when its turn comes.
+async fn concurrently<F: Future>(all: impl Iterator<Item = F>) -> Vec<F::Output> {
+    futures::stream::iter(all).buffered(AT_ONCE).collect().await
+}
+
+fn partition(topic: &Topic, index: i32) -> Option<(u32, &PartitionEntry)> {
+    Some((u32::try_from(index).ok()?, topic.entry.partitions.get(usize::try_from(index).ok()?)?))
+}
+
+/// Returns the partitions that the caller may see and for which `select` has a value, by topic.
+fn select_partitions<T>(
+    cx: &Context,
+    image: &Image,
+    select: impl Fn(&PartitionEntry) -> Option<T>,
+) -> Vec<OfTopic<T>> {
+    let topics = cx.listed_topics(image, false).map(|(_, topic)| {
+        let selected =
+            (0..).zip(&topic.partitions).filter_map(|(index, entry)| Some((index, select(entry)?)));
+        (topic.name.to_string(), selected.collect::<Vec<_>>())
+    });
+    topics.filter(|(_, partitions)| !partitions.is_empty()).collect()
+}
+
+fn broker_ids(numbers: &[i32]) -> Result<Vec<BrokerId>, Refused> {
+    let ids: Result<_, _> = numbers.iter().map(|number| u32::try_from(*number).map(BrokerId)).collect();
+    ids.map_err(|_| (Code::InvalidReplicaAssignment, "a broker id is negative".into()))
+}
+
+/// Returns the code and message for a failed change. `invalid` is the API's code for one that cannot be made as requested.
+fn refused(error: &ServiceError, invalid: Code) -> Refused {
+    let code = match (error.code(), error.0.status) {
+        (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
+        (_, 401 | 403) => Code::TopicAuthorizationFailed,
+        (_, 404) => Code::UnknownTopicOrPartition,
+        (_, 503 | 504) => Code::RequestTimedOut,
+        (_, 500..) => Code::UnknownServerError,
+        _ => invalid,
+    };
+    (code, error.0.detail.to_string().into())
 }

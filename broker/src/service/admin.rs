@@ -6,11 +6,14 @@ mod empty;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, invalid_name, refusal, unavailable};
+use crate::service::error::{
+    ServiceError, ServiceResult, invalid_name, refusal, topic_not_found, unavailable,
+};
+use crate::service::topics::Topic;
 use commands::{command, repeatable};
 use pubsub_core::access::GRANTS_LEVEL;
-use pubsub_core::control::Refusal;
-use pubsub_core::control::image::{GROWN_LEVEL, Image};
+use pubsub_core::control::image::{GROWN_LEVEL, Image, TopicEntry};
+use pubsub_core::control::{self, EXTRAS_LEVEL, Refusal};
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::peer::{Applied, Change, Request, TopicChange};
@@ -62,6 +65,38 @@ impl Service {
     ) -> ServiceResult<(Applied, Arc<Image>)> {
         let result = self.change_all(cx, &[change], deadline).await?.pop();
         Ok((result.unwrap_or_else(|| Err(refusal(&Refusal::Unknown)))?, self.image().await?))
+    }
+
+    /// Returns the topic as a change would leave it, judging by this broker's image, and changes nothing.
+    ///
+    /// # Errors
+    /// As [`Service::change`].
+    pub(crate) async fn check_change(
+        &self,
+        cx: &Context,
+        change: &Change,
+    ) -> ServiceResult<Option<Arc<TopicEntry>>> {
+        validate(change).and_then(|()| authorize(cx, change))?;
+        if let Some(level) = self.level_for(change) {
+            self.await_level(level, Instant::now() + COMMITTED_WAIT).await;
+        }
+        let image = self.image().await?;
+        control::check(&image, &command(self, &image, change).await?).map_err(|refused| refusal(&refused))
+    }
+
+    /// Returns a topic that the caller is about to change. A missing grant is audited as `action`.
+    ///
+    /// # Errors
+    /// 401 or 403; 404, also for an internal topic; 503.
+    pub(crate) async fn topic_to_manage(
+        &self,
+        cx: &Context,
+        name: &str,
+        action: &str,
+    ) -> ServiceResult<Topic> {
+        cx.audit_if_forbidden(action, name, std::future::ready(cx.may_manage_topic(name))).await?;
+        let topic = self.topic(cx, name).await?;
+        if topic.name.is_internal() { Err(topic_not_found(name)) } else { Ok(topic) }
     }
 
     /// Commits the valid, authorized changes together, and refuses the others individually.
@@ -147,6 +182,7 @@ impl Service {
     /// Returns the feature level that a change can use, if it is not the first.
     fn level_for(&self, change: &Change) -> Option<u16> {
         let (name, change) = match change {
+            Change::Topic { extras, .. } if !extras.is_empty() => return Some(EXTRAS_LEVEL),
             Change::Topic { name, change, .. } => (name, &**change),
             Change::SetGrant(..) | Change::SetAccountKeys(_) => return Some(GRANTS_LEVEL),
             Change::Drain(_) | Change::CancelDrain(_) | Change::DeleteGrant(_) => return None,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::record::{Batch, Record, RecordStart};
+use pubsub_core::record::{Batch, BatchError, Record, RecordStart};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -68,6 +68,18 @@ impl Page {
     /// Returns the bytes of the whole batches.
     pub(crate) fn bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.bytes().len()).sum()
+    }
+
+    /// Removes deleted records from the first batch, for readers that get whole batches.
+    ///
+    /// # Errors
+    /// The batch is corrupt.
+    pub(crate) fn cut_at_log_start(&mut self) -> Result<(), BatchError> {
+        if let Some(first) = self.batches.first().filter(|first| first.base_offset() < self.log_start) {
+            let rest = first.suffix(self.log_start)?;
+            self.batches.splice(..1, rest);
+        }
+        Ok(())
     }
 
     /// Returns whether there is nothing to read.
@@ -164,6 +176,14 @@ impl Pages {
         cache.order.insert(number, key);
         cache.pages.insert(key, (number, Arc::clone(page)));
         cache.trim();
+    }
+
+    /// Removes all pages of a partition.
+    pub(crate) fn drop_partition(&self, place: TopicPartition) {
+        let mut cache = self.0.lock().expect("no holder of this lock panics");
+        let keys: Vec<_> =
+            cache.pages.range((place, 0)..=(place, Offset::MAX)).map(|(key, _)| *key).collect();
+        keys.into_iter().for_each(|key| cache.remove(key));
     }
 
     /// Remembers the last batch of a page, unless reading it again costs next to nothing.

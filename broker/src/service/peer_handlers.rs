@@ -58,6 +58,18 @@ impl Service {
             }
             Request::ExportProgress(cursor) => ok(progress::export(self, &cx, cursor).await?),
             Request::ExportDelayed(cursor) => ok(delayed::export(self, &cx, cursor).await?),
+            Request::Purge { partition, before, timeout_ms } => {
+                let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+                ok(self.purge_here(partition, before, deadline).await?)
+            }
+            Request::DropCached(partition) => {
+                self.pages.drop_partition(partition);
+                ok(())
+            }
+            Request::SearchTime(partition, offsets, query) => {
+                ok(self.search_time_here(partition, offsets, query).await?)
+            }
+            Request::CountBytes(ranges, enough) => ok(self.count_bytes_here(ranges, enough).await?),
         })
     }
 

@@ -1,1 +1,300 @@
 //! Requests that administer partitions and the cluster.
+
+pub mod acls;
+
+use super::answers::{Node, OfTopic};
+use super::codec::{Malformed, Reader, Writer};
+use super::{Code, repeats};
+use crate::control::image::PartitionEntry;
+use crate::ids::{BrokerId, Offset};
+use std::sync::Arc;
+
+/// Error messages in one response. A partition takes four bytes in a request, and its message many more.
+const MESSAGES_MAX: usize = 1_000;
+/// The endpoint type of brokers, as opposed to that of KRaft controllers.
+const BROKERS: i8 = 1;
+const CONTROLLERS: i8 = 2;
+
+/// Success, or an error code with its message.
+pub type Outcome = Result<(), (Code, Arc<str>)>;
+
+/// Reads a list of topics, each with a list of partitions. A repeated partition counts once, with its last value.
+fn topics<'a, T>(
+    from: &mut Reader<'a>,
+    mut partition: impl FnMut(&mut Reader<'a>) -> Result<(i32, T), Malformed>,
+) -> Result<Option<Vec<OfTopic<T>>>, Malformed> {
+    let topics = from.list(|from| {
+        let topic = (from.string()?.to_owned(), from.list(&mut partition)?.unwrap_or_default());
+        from.tags().map(|()| topic)
+    })?;
+    Ok(topics.map(|topics| repeats::partitions(topics, repeats::keep_last)))
+}
+
+fn index(from: &mut Reader<'_>) -> Result<(i32, ()), Malformed> {
+    Ok((from.i32()?, ()))
+}
+
+fn write_topics<T>(to: &mut Writer, all: &[OfTopic<T>], mut partition: impl FnMut(&mut Writer, &T)) {
+    to.list(all, |to, (name, partitions)| {
+        to.string(name).list(partitions, |to, (index, value)| {
+            partition(to.i32(*index), value);
+            to.tags();
+        });
+        to.tags();
+    });
+    to.tags();
+}
+
+/// Returns a function that writes the code and message of each outcome in a response.
+fn outcomes() -> impl FnMut(&mut Writer, &Outcome) {
+    let mut messages = 0;
+    move |to, outcome| {
+        let (code, message) = outcome.as_ref().err().map(|(code, message)| (*code, &**message)).unzip();
+        messages += usize::from(message.is_some());
+        to.i16(code.unwrap_or_default() as i16).nullable_string(message.filter(|_| messages <= MESSAGES_MAX));
+    }
+}
+
+/// A CreatePartitions request.
+#[derive(Debug)]
+pub struct CreatePartitions {
+    /// Each topic once; `None` for one that is repeated.
+    pub topics: Vec<(String, Option<NewPartitions>)>,
+    /// How long the client waits.
+    pub timeout_ms: i32,
+    /// Whether to change nothing.
+    pub validate_only: bool,
+}
+
+/// The partitions that a topic should have.
+#[derive(Debug)]
+pub struct NewPartitions {
+    /// The new total.
+    pub count: i32,
+    /// The replicas of each added partition, if the client chooses them.
+    pub assignments: Option<Vec<Vec<i32>>>,
+}
+
+impl CreatePartitions {
+    /// Reads the request.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let topics = from.list(|from| {
+            let (name, count) = (from.string()?.to_owned(), from.i32()?);
+            let assignments = from.list(|from| {
+                let brokers = from.list(Reader::i32)?.unwrap_or_default();
+                from.tags().map(|()| brokers)
+            })?;
+            from.tags().map(|()| (name, Some(NewPartitions { count, assignments })))
+        })?;
+        let topics = repeats::merged(topics.unwrap_or_default(), |repeated, _| *repeated = None);
+        Ok(Self { topics, timeout_ms: from.i32()?, validate_only: from.bool()? })
+    }
+
+    /// Writes the response.
+    pub fn respond(to: &mut Writer, all: &[(String, Outcome)]) {
+        let mut write = outcomes();
+        to.i32(0).list(all, |to, (name, outcome)| {
+            write(to.string(name), outcome);
+            to.tags();
+        });
+        to.tags();
+    }
+}
+
+/// A DeleteRecords request.
+#[derive(Debug)]
+pub struct DeleteRecords {
+    /// The first offset to keep in each partition; `None` for the high watermark. An invalid one is above any log.
+    pub topics: Vec<OfTopic<Option<Offset>>>,
+    /// How long to wait for the followers.
+    pub timeout_ms: i32,
+}
+
+impl DeleteRecords {
+    /// Reads the request.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let topics = topics(from, |from| {
+            let (index, offset) = (from.i32()?, from.i64()?);
+            let before = (offset != -1).then(|| Offset::try_from(offset).unwrap_or(Offset::MAX));
+            from.tags().map(|()| (index, before))
+        })?;
+        Ok(Self { topics: topics.unwrap_or_default(), timeout_ms: from.i32()? })
+    }
+
+    /// Writes the response, with each partition's low watermark.
+    pub fn respond(to: &mut Writer, all: &[OfTopic<Result<Offset, Code>>]) {
+        write_topics(to.i32(0), all, |to, result| {
+            match result {
+                Ok(low_watermark) => to.offset(*low_watermark).i16(0),
+                Err(code) => to.i64(-1).i16(*code as i16),
+            };
+        });
+    }
+}
+
+/// Who may become leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Election {
+    /// The first replica, if it is in sync.
+    Preferred,
+    /// Any live replica, if the partition has no leader.
+    Unclean,
+}
+
+impl Election {
+    /// Returns whether a partition lacks the leader that this election is for.
+    pub fn is_needed(self, partition: &PartitionEntry) -> bool {
+        match self {
+            Self::Preferred => partition.leader != partition.replicas.first().copied(),
+            Self::Unclean => partition.leader.is_none(),
+        }
+    }
+}
+
+/// An ElectLeaders request.
+#[derive(Debug)]
+pub struct ElectLeaders {
+    /// `None` for an unknown type.
+    pub election: Option<Election>,
+    /// `None` for all partitions.
+    pub topics: Option<Vec<OfTopic<()>>>,
+    /// How long the client waits.
+    pub timeout_ms: i32,
+}
+
+impl ElectLeaders {
+    /// Reads the request.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
+        let election = match if v >= 1 { from.i8()? } else { 0 } {
+            0 => Some(Election::Preferred),
+            1 => Some(Election::Unclean),
+            _ => None,
+        };
+        Ok(Self { election, topics: topics(from, index)?, timeout_ms: from.i32()? })
+    }
+
+    /// Writes the response.
+    pub fn respond(to: &mut Writer, v: i16, code: Code, all: &[OfTopic<Outcome>]) {
+        to.i32(0);
+        if v >= 1 {
+            to.i16(code as i16);
+        }
+        write_topics(to, all, outcomes());
+    }
+}
+
+/// An AlterPartitionReassignments request.
+#[derive(Debug)]
+pub struct AlterReassignments {
+    /// The new replicas of each partition; `None` cancels its reassignment.
+    pub topics: Vec<OfTopic<Option<Vec<i32>>>>,
+    /// How long the client waits.
+    pub timeout_ms: i32,
+}
+
+impl AlterReassignments {
+    /// Reads the request.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+        let timeout_ms = from.i32()?;
+        let topics = topics(from, |from| {
+            let partition = (from.i32()?, from.list(Reader::i32)?);
+            from.tags().map(|()| partition)
+        })?;
+        Ok(Self { topics: topics.unwrap_or_default(), timeout_ms })
+    }
+
+    /// Writes the response.
+    pub fn respond(to: &mut Writer, all: &[OfTopic<Outcome>]) {
+        write_topics(to.i32(0).i16(0).nullable_string(None), all, outcomes());
+    }
+}
+
+/// Reads a ListPartitionReassignments request: its partitions, or `None` for all.
+///
+/// # Errors
+/// [`Malformed`].
+pub fn list_reassignments(from: &mut Reader<'_>) -> Result<Option<Vec<OfTopic<()>>>, Malformed> {
+    let _timeout_ms = from.i32()?;
+    topics(from, index)
+}
+
+/// Writes its response.
+pub fn reassignments(to: &mut Writer, outcome: &Outcome, all: &[OfTopic<PartitionEntry>]) {
+    outcomes()(to.i32(0), outcome);
+    write_topics(to, all, |to, partition| {
+        for brokers in [&partition.replicas, &partition.adding, &partition.removing] {
+            to.list(brokers, |to, BrokerId(id)| _ = to.i32(i32::try_from(*id).unwrap_or(i32::MAX)));
+        }
+    });
+}
+
+/// A DescribeCluster request.
+#[derive(Debug)]
+pub struct DescribeCluster {
+    /// Whether the caller's permissions on the cluster are wanted.
+    pub include_operations: bool,
+    /// Whether brokers that are down are wanted.
+    pub include_fenced: bool,
+    endpoint_type: i8,
+}
+
+/// What DescribeCluster returns.
+#[derive(Debug)]
+pub struct Cluster {
+    /// The cluster's id.
+    pub id: String,
+    /// The broker that admin clients should send changes to.
+    pub controller: i32,
+    /// Each broker, and whether it is fenced.
+    pub brokers: Vec<(Node, bool)>,
+    /// The caller's permissions, one bit for each operation.
+    pub operations: Option<i32>,
+}
+
+impl DescribeCluster {
+    /// Reads the request.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'_>, v: i16) -> Result<Self, Malformed> {
+        let (include_operations, endpoint_type) = (from.bool()?, if v >= 1 { from.i8()? } else { BROKERS });
+        Ok(Self { include_operations, endpoint_type, include_fenced: v >= 2 && from.bool()? })
+    }
+
+    /// Writes the response.
+    pub fn respond(&self, to: &mut Writer, v: i16, cluster: &Cluster) {
+        let outcome: Outcome = match self.endpoint_type {
+            BROKERS => Ok(()),
+            CONTROLLERS => {
+                Err((Code::MismatchedEndpointType, "this is a broker: use bootstrap.servers".into()))
+            }
+            other => Err((Code::UnsupportedEndpointType, format!("unknown endpoint type {other}").into())),
+        };
+        let nothing = Cluster { id: String::new(), controller: -1, brokers: Vec::new(), operations: None };
+        let cluster = if outcome.is_ok() { cluster } else { &nothing };
+        outcomes()(to.i32(0), &outcome);
+        if v >= 1 {
+            to.i8(BROKERS);
+        }
+        to.string(&cluster.id).i32(cluster.controller).list(&cluster.brokers, |to, (node, is_fenced)| {
+            to.i32(node.id).string(&node.host).i32(node.port.into()).nullable_string(node.rack.as_deref());
+            if v >= 2 {
+                to.i8((*is_fenced).into());
+            }
+            to.tags();
+        });
+        to.i32(cluster.operations.unwrap_or(i32::MIN)).tags();
+    }
+}

@@ -90,6 +90,8 @@ pub(super) struct Progress {
     pub(super) active: bool,
     /// Its synced log is proven to equal the leader's below this.
     pub(super) matched: Option<Offset>,
+    /// Its synced log is proven to start here or later.
+    pub(super) log_start: Offset,
     /// Number of the newest request by which it took this leader for its leader; 0: none.
     pub(super) proved: u64,
     /// Where the next item starts: a batch boundary of the leader's log.
@@ -152,6 +154,7 @@ impl Progress {
             fenced: registration.is_none_or(|found| found.1 == BrokerState::Fenced),
             active: registration.is_some_and(|found| found.1 != BrokerState::Fenced),
             matched: None,
+            log_start: 0,
             proved: 0,
             next,
             load: Load::No,
@@ -238,6 +241,13 @@ impl Leading {
         end.max(log.high_watermark)
     }
 
+    /// Returns the offset below which no later leader can have a record, and no live follower has one.
+    pub(super) fn low_watermark(&self, log: &Log) -> Offset {
+        let counted =
+            self.followers.iter().filter(|(id, progress)| !progress.fenced || self.may_lead_next(**id));
+        counted.map(|(_, progress)| progress.log_start).fold(log.synced_start, Offset::min)
+    }
+
     /// Takes the publishers that may be answered now.
     pub(super) fn answerable(&mut self, log: &Log) -> Vec<(Ticket, Appended)> {
         let mut done = Vec::new();
@@ -275,7 +285,9 @@ impl Leading {
             log.high_watermark.max(self.epoch_start)
         };
         let heard = progress.matched_at.is_some_and(|at| at >= heard_since);
-        heard && progress.active && progress.matched.is_some_and(|matched| matched >= floor)
+        // As the next leader, it would serve deleted records again.
+        let trimmed = progress.log_start >= log.start;
+        heard && trimmed && progress.active && progress.matched.is_some_and(|matched| matched >= floor)
     }
 
     /// Returns whether a follower must respond to an item even if nothing has changed: to prove this leader's leadership, or to

@@ -349,6 +349,8 @@ impl Replicas {
             ReplicateOutcome::Matched { match_end } => {
                 let match_end = match_end.min(if own_end { log.end } else { sent.end });
                 progress.matched = progress.matched.max(Some(match_end));
+                // A follower deletes only what it knows to be committed.
+                progress.log_start = progress.log_start.max(sent.bounds.log_start.min(match_end));
                 progress.next = match_end;
                 progress.matched_at = Some(now);
                 progress.proved = request.number;

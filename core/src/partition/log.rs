@@ -19,9 +19,12 @@ pub(super) struct Log {
     pub(super) high_watermark_written: Offset,
     /// Everything below it is on disk in its final form.
     pub(super) synced_end: Offset,
+    /// Where the log starts after a restart.
+    pub(super) synced_start: Offset,
     pub(super) epochs: Epochs,
     pub(super) producers: Producers,
-    unsynced: VecDeque<(WriteId, Offset)>,
+    /// The start and end of the log after each write.
+    unsynced: VecDeque<(WriteId, Offset, Offset)>,
 }
 
 impl Log {
@@ -37,6 +40,7 @@ impl Log {
             high_watermark,
             high_watermark_written: high_watermark,
             synced_end: stored.log_end,
+            synced_start: stored.log_start,
             epochs,
             producers: Producers::stored(stored.producers),
             unsynced: VecDeque::new(),
@@ -87,8 +91,8 @@ impl Log {
     /// Records that the write `id` concerns this log.
     pub(super) fn touch(&mut self, id: WriteId) {
         match self.unsynced.back_mut() {
-            Some(last) if last.0 == id => last.1 = self.end,
-            _ => self.unsynced.push_back((id, self.end)),
+            Some(last) if last.0 == id => *last = (id, self.start, self.end),
+            _ => self.unsynced.push_back((id, self.start, self.end)),
         }
     }
 
@@ -96,21 +100,21 @@ impl Log {
     // that follows would count its own unsynced replacement of them.
     fn forget_above(&mut self, offset: Offset) {
         self.synced_end = self.synced_end.min(offset);
-        for (_, end) in &mut self.unsynced {
+        for (.., end) in &mut self.unsynced {
             *end = (*end).min(offset);
         }
     }
 
     /// Learns that all writes up to `id` are synced.
     pub(super) fn written(&mut self, id: WriteId) {
-        while let Some((_, end)) = self.unsynced.pop_front_if(|(write, _)| *write <= id) {
-            self.synced_end = end;
+        while let Some((_, start, end)) = self.unsynced.pop_front_if(|(write, ..)| *write <= id) {
+            (self.synced_start, self.synced_end) = (start, end);
         }
     }
 
     /// Returns the newest write that is not synced yet.
     pub(super) fn waits_for(&self) -> Option<WriteId> {
-        self.unsynced.back().map(|(id, _)| *id)
+        self.unsynced.back().map(|(id, ..)| *id)
     }
 
     /// Returns below which offset readers find committed records on disk.

@@ -53,6 +53,8 @@ impl Replica {
             role,
             leader_epoch: self.log.leader_epoch,
             log_start: self.log.start,
+            low_watermark: followers
+                .map_or(self.log.synced_start, |leading| leading.low_watermark(&self.log)),
             high_watermark,
             acked_end: followers.map_or(high_watermark, |leading| high_watermark.max(leading.epoch_start)),
             log_end: self.log.end,

@@ -75,14 +75,14 @@ pub enum Input {
         /// Whole batches, contiguous, the first of which contains `from`; empty if the log could not be read.
         batches: Vec<Batch>,
     },
-    /// Records below an offset are older, or more, than the topic keeps: the log is to start there, or at the high watermark
-    /// if that is lower. Done by the leader only; followers do as it does.
+    /// Retention or a request deletes the records below an offset: the log is to start there, or at the high watermark if that is
+    /// lower. Done by the leader only; followers do as it does. [`ReplicaView::low_watermark`] shows when it is durable.
     Trim {
         /// Which partition.
         partition: TopicPartition,
         /// The term in which the offset was found.
         leader_epoch: LeaderEpoch,
-        /// Where a batch begins, or the log ends.
+        /// It may lie inside a batch, which then stays on disk.
         to: Offset,
     },
     /// Does this broker still lead, in this term? Answered by one [`Action::Confirmed`]: at once if it knows that it does

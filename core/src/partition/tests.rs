@@ -8,4 +8,5 @@ mod producers;
 mod random;
 mod rounds;
 mod scenarios;
+mod trims;
 mod world;

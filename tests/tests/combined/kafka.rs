@@ -10,8 +10,8 @@ use pubsub_tests::kafka::{Connection, skip_to_first_partition};
 pub(crate) const NOT_LEADER: i16 = 6;
 /// The codes after which clients repeat a request: unknown partition, no leader, timeout, no coordinator, too few replicas.
 pub(crate) const RETRIABLE: [i16; 9] = [3, 5, NOT_LEADER, 7, 14, 15, 16, 19, 20];
-/// The authorization errors for a topic and a group.
-pub(crate) const DENIED: [i16; 2] = [29, 30];
+/// The authorization errors for a topic, a group and the cluster.
+pub(crate) const DENIED: [i16; 3] = [29, 30, 31];
 const MEMBER: &str = "member";
 
 /// The fields of all requests; each API uses those that it has.
@@ -19,10 +19,12 @@ const MEMBER: &str = "member";
 pub(crate) struct Request {
     pub(crate) topic: String,
     pub(crate) group: String,
-    /// The partition's index, or the number of partitions for CreateTopics.
+    /// The partition's index, or the number of partitions for CreateTopics and CreatePartitions.
     pub(crate) partition: i32,
     pub(crate) offset: i64,
     pub(crate) generation: i32,
+    /// Where a reassignment moves the partition.
+    pub(crate) broker: i32,
     pub(crate) wait_ms: i32,
     pub(crate) batch: Bytes,
 }
@@ -30,7 +32,7 @@ pub(crate) struct Request {
 #[derive(Debug)]
 pub(crate) struct Response {
     pub(crate) code: i16,
-    /// The offset of Produce, ListOffsets and OffsetFetch, or the generation of JoinGroup.
+    /// The offset of Produce, ListOffsets, OffsetFetch and DeleteRecords, or the generation of JoinGroup.
     pub(crate) number: i64,
     pub(crate) body: Bytes,
 }
@@ -42,11 +44,12 @@ impl Request {
             Api::Produce => 3,
             Api::OffsetCommit | Api::CreateTopics | Api::OffsetForLeaderEpoch => 2,
             Api::ListOffsets | Api::OffsetFetch | Api::DeleteTopics => 1,
-            Api::DescribeConfigs | Api::DescribeLogDirs => 1,
+            Api::DescribeConfigs | Api::DescribeLogDirs | Api::DescribeAcls => 1,
             _ => 0,
         };
-        let body = connection.call(api, version, |to| self.write(api, to)).await?;
-        let (code, number) = read(api, &mut Reader::new(&body, false))?;
+        let is_flexible = Api::ALL.iter().any(|(known, .., from)| *known == api && version >= *from);
+        let body = connection.call_any(api, version, |to| self.write(api, to)).await?;
+        let (code, number) = read(api, &mut Reader::new(&body, is_flexible))?;
         Ok(Response { code, number, body })
     }
 
@@ -88,12 +91,60 @@ impl Request {
             Api::SaslHandshake => to.string("PLAIN"),
             Api::SaslAuthenticate => to.bytes(&[Bytes::from_static(b"\0any\0pst_never-created")]),
             Api::ApiVersions | Api::ListGroups => to,
+            Api::DeleteGroups => to.i32(1).string(group),
+            Api::OffsetDelete => self.partition(to.string(group)),
+            Api::ConsumerGroupHeartbeat => {
+                to.string(group)
+                    .string(MEMBER)
+                    .i32(0)
+                    .nullable_string(None)
+                    .nullable_string(None)
+                    .i32(120_000);
+                one(to).string(topic).nullable_string(None).list(&[(); 0], |_, ()| {}).tags()
+            }
+            Api::ConsumerGroupDescribe => one(to).string(group).i8(0).tags(),
+            _ => self.write_admin(api, to),
+        }
+    }
+
+    fn write_admin<'a>(&self, api: Api, to: &'a mut Writer) -> &'a mut Writer {
+        let topic = &self.topic;
+        match api {
+            Api::AlterConfigs => {
+                to.i32(1).i8(2).string(topic).i32(1).string("retention.ms").string("3600000").i8(0)
+            }
+            Api::IncrementalAlterConfigs => {
+                to.i32(1).i8(2).string(topic).i32(1).string("retention.ms").i8(0).string("3600000").i8(0)
+            }
+            Api::CreatePartitions => to.i32(1).string(topic).i32(self.partition).no_list().i32(10_000).i8(0),
+            Api::DeleteRecords => self.partition(to).i64(self.offset).i32(10_000),
+            Api::ElectLeaders => self.partition(to).i32(10_000),
+            Api::AlterPartitionReassignments => {
+                one(self.partition(to.i32(10_000))).i32(self.broker).tags().tags().tags()
+            }
+            Api::ListPartitionReassignments => self.partition(to.i32(10_000)).tags().tags(),
+            Api::DescribeCluster => to.i8(1).tags(),
+            // A filter that selects everything.
+            Api::DescribeAcls => {
+                to.i8(1).nullable_string(None).i8(1).nullable_string(None).nullable_string(None).i8(1).i8(1)
+            }
+            other => panic!("add a request for {other:?}"),
         }
     }
 
     fn partition<'a>(&self, to: &'a mut Writer) -> &'a mut Writer {
-        to.i32(1).string(&self.topic).i32(1).i32(self.partition)
+        one(one(to).string(&self.topic)).i32(self.partition)
     }
+}
+
+/// Begins a list of one element.
+fn one(to: &mut Writer) -> &mut Writer {
+    to.list(&[()], |_, ()| {})
+}
+
+/// Skips the length of a list.
+fn skip_length(from: &mut Reader<'_>) -> Result<(), Malformed> {
+    from.list(|_| Ok(())).map(drop)
 }
 
 fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
@@ -113,13 +164,39 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
             let (code, _timestamp_ms) = (from.i16()?, from.i64()?);
             return Ok((code, from.i64()?));
         }
+        Api::DeleteRecords => {
+            from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?;
+            let low_watermark = from.i64()?;
+            return Ok((from.i16()?, low_watermark));
+        }
+        Api::OffsetDelete => match (from.i16()?, from.i32()?) {
+            (0, _throttle_ms) => skip_to_first_partition(from)?,
+            (code, _) => return Ok((code, -1)),
+        },
+        Api::AlterPartitionReassignments => {
+            let _without_an_error = (from.i32()?, from.i16()?, from.nullable_string()?);
+            _ = (skip_length(from)?, from.string()?, skip_length(from)?, from.i32()?);
+        }
         Api::OffsetCommit => skip_to_first_partition(from)?,
-        Api::Fetch => from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?,
+        Api::Fetch | Api::ElectLeaders => {
+            from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?
+        }
         Api::OffsetForLeaderEpoch => _ = (from.i32()?, from.i32()?, from.string()?, from.i32()?),
         Api::Metadata => _ = (from.list(|from| Ok((from.i32()?, from.string()?, from.i32()?)))?, from.i32()?),
-        Api::CreateTopics | Api::DeleteTopics => _ = (from.i32()?, from.i32()?, from.string()?),
-        Api::DescribeConfigs | Api::DescribeLogDirs => _ = (from.i32()?, from.i32()?),
-        Api::DescribeGroups | Api::InitProducerId => _ = from.i32()?,
+        Api::CreateTopics | Api::DeleteTopics | Api::CreatePartitions | Api::DeleteGroups => {
+            _ = (from.i32()?, from.i32()?, from.string()?)
+        }
+        Api::DescribeConfigs
+        | Api::DescribeLogDirs
+        | Api::AlterConfigs
+        | Api::IncrementalAlterConfigs
+        | Api::ConsumerGroupDescribe => _ = (from.i32()?, skip_length(from)?),
+        Api::DescribeGroups
+        | Api::InitProducerId
+        | Api::ListPartitionReassignments
+        | Api::DescribeCluster
+        | Api::DescribeAcls
+        | Api::ConsumerGroupHeartbeat => _ = from.i32()?,
         // The other responses begin with the code.
         _ => {}
     }

@@ -136,7 +136,11 @@ impl Matrix {
             self.world.admin.call(via, &fixture.fill(operation), &fixture.json(body)).await?;
         }
         if row.has_member {
-            fixture.join(&self.world.admin, via).await?;
+            let api = match row.operation {
+                Operation::Kafka(Api::ConsumerGroupDescribe) => Api::ConsumerGroupHeartbeat,
+                _ => Api::JoinGroup,
+            };
+            fixture.join_with(api, &self.world.admin, via).await?;
         }
         Ok(fixture)
     }
@@ -176,6 +180,7 @@ fn is_service(row: &Row, fixture: &Fixture, role: Role, outcome: &Outcome) -> bo
 async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result<Outcome> {
     let route = match row.operation {
         Operation::Http(route) => route,
+        Operation::Kafka(Api::ListGroups) => return list_groups(caller, fixture).await,
         Operation::Kafka(api) => return send_kafka(caller, via, api, fixture).await,
     };
     let operation =
@@ -202,6 +207,21 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
             .try_into()?;
     }
     Ok(Outcome::Http { status, body })
+}
+
+/// A broker lists only the groups that it coordinates, so clients merge the lists of all brokers.
+async fn list_groups(caller: &Caller, fixture: &Fixture) -> Result<Outcome> {
+    let mut merged = String::new();
+    for via in caller.cluster.ids() {
+        match send_kafka(caller, via, Api::ListGroups, fixture).await? {
+            Outcome::Kafka { code: 0, body } => merged += &body,
+            refused => {
+                ensure!(merged.is_empty(), "only broker {via} responded with {refused}");
+                return Ok(refused);
+            }
+        }
+    }
+    Ok(Outcome::Kafka { code: 0, body: merged })
 }
 
 async fn send_kafka(caller: &Caller, via: u32, api: Api, fixture: &Fixture) -> Result<Outcome> {

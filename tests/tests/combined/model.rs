@@ -22,9 +22,10 @@ use std::time::{Duration, Instant};
 /// The seeds of `make test`. Add any seed that has found a fault.
 const SEEDS: [u64; 5] = [1, 2, 4, 6, 2_013_461_375];
 /// Combinations in which faults were found. The seeds must keep reaching them when operations or weights change.
-const COMBINATIONS: [&str; 7] = [
+const COMBINATIONS: [&str; 8] = [
     "a Kafka record is dead-lettered",
     "a Kafka record is restored",
+    "a log that starts inside a batch is restored",
     "a queue with open jobs is restored",
     "a redriven job is delivered",
     "a job with the dead-letter headers of another topic is delivered",

@@ -6,7 +6,7 @@ use crate::http::read::stream::follow;
 use crate::http::serve::call::accepts;
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call, Segments};
-use crate::service::error::ServiceResult;
+use crate::service::error::{ServiceResult, internal};
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond};
 use crate::service::memory::Lease;
 use crate::service::page::Page;
@@ -106,8 +106,10 @@ pub(crate) async fn records(
         ..Reading::of(&app, &topic, &call.cx)
     };
     let cursor = Cursor::new(tp, from);
-    let (page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
-    if form != Form::Batches && is_beyond(page.from, page.log_end) {
+    let (mut page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
+    if form == Form::Batches {
+        page.cut_at_log_start().map_err(|error| internal("remove deleted records from a batch", &error))?;
+    } else if is_beyond(page.from, page.log_end) {
         return Err(beyond(&topic.name, partition, page.from, page.log_end));
     }
     Ok(respond(&topic, cursor, page, &ReadOptions { bytes_max, ..wanted }, form, lease))

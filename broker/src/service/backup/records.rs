@@ -70,8 +70,11 @@ pub(crate) async fn page(
     let view = local_view(service, partition)?;
     let next = batches.last().map_or(from.max(view.log_start), Batch::end_offset);
     let mut body = Vec::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
-    for batch in batches.iter().filter(|batch| !batch.is_gap()) {
-        body.extend_from_slice(batch.without_producer().bytes());
+    for batch in &batches {
+        let kept = batch.suffix(view.log_start);
+        if let Some(kept) = kept.map_err(|error| internal("remove deleted records from a batch", &error))? {
+            body.extend_from_slice(kept.without_producer().bytes());
+        }
     }
     let ReplicaView { log_start, high_watermark, log_end, .. } = view;
     Ok((ExportHead { log_start, next, high_watermark, log_end }, body))

@@ -19,7 +19,8 @@ enum Step {
     Wipe(u32),
     Fence(u32),
     Unfence(u32),
-    Trim(u32),
+    /// So far below the high watermark, which is often inside a batch.
+    Trim(u32, u64),
     Confirm(u32),
     Wait(u64),
     Compact(u32, u64),
@@ -40,7 +41,7 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => id.clone().prop_map(Step::Wipe),
         1 => id.clone().prop_map(Step::Fence),
         1 => id.clone().prop_map(Step::Unfence),
-        2 => id.clone().prop_map(Step::Trim),
+        2 => (id.clone(), 0..3_u64).prop_map(|(id, kept)| Step::Trim(id, kept)),
         2 => id.clone().prop_map(Step::Confirm),
         3 => (id, any::<u64>()).prop_map(|(id, dead)| Step::Compact(id, dead)),
         6 => (0_u64..1_500).prop_map(Step::Wait),
@@ -48,6 +49,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 struct Run {
+    /// The highest low watermark of each leader epoch.
+    deleted: BTreeMap<LeaderEpoch, Offset>,
     world: World,
     acked: Vec<(u64, u64)>,
     wipes: u32,
@@ -115,7 +118,7 @@ impl Run {
                 }
             }
             Step::Unfence(id) => world.unfence(id),
-            Step::Trim(id) => self.trim(id),
+            Step::Trim(id, kept) => self.trim(id, kept),
             Step::Confirm(id) => self.confirm(id),
             Step::Compact(id, dead) => world.compact(id, dead),
             Step::Wait(ms) => {
@@ -124,11 +127,26 @@ impl Run {
             }
         }
         self.note_acked();
+        self.check_deleted();
     }
 
-    fn trim(&mut self, id: u32) {
+    /// No later leader has a record below a low watermark that was reported.
+    fn check_deleted(&mut self) {
+        let views = self.world.nodes.values().filter_map(|node| node.views.get(&part(0)));
+        let leaders: Vec<_> = views.filter(|view| view.role == Role::Leader).collect();
+        for view in &leaders {
+            let reported = self.deleted.entry(view.leader_epoch).or_default();
+            *reported = view.low_watermark.max(*reported);
+        }
+        for view in leaders {
+            let deleted = self.deleted.range(..=view.leader_epoch).map(|(_, below)| *below).max();
+            assert!(Some(view.log_start) >= deleted, "{view:?} after {:?}", self.deleted);
+        }
+    }
+
+    fn trim(&mut self, id: u32, kept: u64) {
         let Some(view) = self.world.nodes[&id].views.get(&part(0)) else { return };
-        let (leader_epoch, to) = (view.leader_epoch, view.high_watermark);
+        let (leader_epoch, to) = (view.leader_epoch, view.high_watermark.saturating_sub(kept));
         self.world.step(id, Input::Trim { partition: part(0), leader_epoch, to });
     }
 
@@ -213,7 +231,7 @@ impl Run {
 
 fn run(steps: &[Step], keep_alives: bool) {
     let world = if keep_alives { World::new(1) } else { World::new(1).without_keep_alives() };
-    let mut run = Run { world, acked: Vec::new(), wipes: 0, confirms: Vec::new() };
+    let mut run = Run { world, acked: Vec::new(), wipes: 0, confirms: Vec::new(), deleted: BTreeMap::new() };
     run.world.learn_all();
     steps.iter().for_each(|step| run.perform(*step));
     run.rest();

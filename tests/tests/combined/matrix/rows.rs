@@ -16,6 +16,23 @@ const IMPORT: Need = Need::Grants(&[MANAGE | PUBLISH], NONE);
 const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id": "one"}"#;
 const GRANT: &str = r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
 
+/// The Kafka APIs that change a fixture which has no member.
+const WRITES: &[Api] = &[
+    Api::Produce,
+    Api::CreateTopics,
+    Api::DeleteTopics,
+    Api::AlterConfigs,
+    Api::IncrementalAlterConfigs,
+    Api::CreatePartitions,
+    Api::DeleteRecords,
+    Api::AlterPartitionReassignments,
+    Api::JoinGroup,
+    Api::ConsumerGroupHeartbeat,
+    Api::OffsetCommit,
+    Api::OffsetDelete,
+    Api::DeleteGroups,
+];
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Operation {
     /// The method and path, as in the OpenAPI description.
@@ -167,6 +184,16 @@ fn kafka_apis() -> Vec<Row> {
         kafka(Api::DescribeLogDirs, SEE_TOPIC).lists("{topic}"),
         kafka(Api::CreateTopics, MANAGE_TOPIC),
         kafka(Api::DeleteTopics, MANAGE_TOPIC),
+        kafka(Api::AlterConfigs, MANAGE_TOPIC),
+        kafka(Api::IncrementalAlterConfigs, MANAGE_TOPIC),
+        kafka(Api::CreatePartitions, MANAGE_TOPIC),
+        kafka(Api::DeleteRecords, MANAGE_TOPIC),
+        // The only replica is the leader already.
+        kafka(Api::ElectLeaders, MANAGE_TOPIC).result(84),
+        kafka(Api::AlterPartitionReassignments, MANAGE_TOPIC),
+        kafka(Api::ListPartitionReassignments, SEE_TOPIC),
+        kafka(Api::DescribeCluster, Need::Token),
+        kafka(Api::DescribeAcls, Need::Administrator).lists("team."),
         kafka(Api::JoinGroup, CONSUME),
         kafka(Api::SyncGroup, CONSUME).with_member(),
         kafka(Api::Heartbeat, CONSUME).with_member(),
@@ -176,6 +203,12 @@ fn kafka_apis() -> Vec<Row> {
         kafka(Api::ListGroups, READ_GROUP).lists("{group}"),
         kafka(Api::DescribeGroups, SEE_OFFSETS).with_member().lists("{topic}"),
         kafka(Api::DescribeGroups, READ_GROUP),
+        kafka(Api::DeleteGroups, CHANGE_OFFSETS),
+        kafka(Api::OffsetDelete, CHANGE_OFFSETS),
+        kafka(Api::ConsumerGroupHeartbeat, CONSUME),
+        kafka(Api::ConsumerGroupDescribe, SEE_OFFSETS).with_member().lists("{topic}"),
+        // The group has no member that uses the consumer protocol.
+        kafka(Api::ConsumerGroupDescribe, READ_GROUP).result(69),
     ]
 }
 
@@ -220,10 +253,7 @@ impl Row {
     pub(super) fn is_read_only(&self) -> bool {
         let reads = match self.operation {
             Operation::Http(route) => route.starts_with("GET ") && !self.query.contains("consumer_id"),
-            Operation::Kafka(api) => {
-                use Api::{CreateTopics, DeleteTopics, JoinGroup, OffsetCommit, Produce};
-                ![Produce, CreateTopics, DeleteTopics, JoinGroup, OffsetCommit].contains(&api)
-            }
+            Operation::Kafka(api) => !WRITES.contains(&api),
         };
         reads && self.preparation.is_none() && !self.has_member
     }

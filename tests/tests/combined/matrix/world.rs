@@ -150,17 +150,25 @@ impl Fixture {
     }
 
     pub(super) fn request(&self, api: Api) -> Request {
-        let (topic, partition) =
-            if api == Api::CreateTopics { (self.fill("{new}"), 1) } else { (self.topic.clone(), 0) };
+        let (topic, partition) = match api {
+            Api::CreateTopics => (self.fill("{new}"), 1),
+            Api::CreatePartitions => (self.topic.clone(), 2),
+            _ => (self.topic.clone(), 0),
+        };
+        let (offset, broker) = ((api == Api::DeleteRecords).into(), self.other_broker.cast_signed());
         let (group, batch) = (self.group.clone(), encode(&[Record::of("1")], None));
-        Request { topic, group, partition, generation: self.generation, batch, ..Request::default() }
+        Request { topic, group, partition, offset, generation: self.generation, broker, batch, wait_ms: 0 }
     }
 
     /// Makes `caller` the group's Kafka member.
     pub(super) async fn join(&mut self, caller: &Caller, via: u32) -> Result<()> {
+        self.join_with(Api::JoinGroup, caller, via).await
+    }
+
+    /// As [`Fixture::join`], with the request of either group protocol.
+    pub(super) async fn join_with(&mut self, api: Api, caller: &Caller, via: u32) -> Result<()> {
         let generation = until("the member joins", async || {
-            let joined =
-                self.request(Api::JoinGroup).send(&mut caller.connect(via).await?, Api::JoinGroup).await?;
+            let joined = self.request(api).send(&mut caller.connect(via).await?, api).await?;
             ensure!(joined.code == 0, "{joined:?}");
             Ok(joined.number)
         });

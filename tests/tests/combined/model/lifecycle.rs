@@ -3,8 +3,9 @@
 use super::operation::{Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
-use super::state::{Job, Queue, Topic};
+use super::state::{Job, Position, Queue, Topic};
 use crate::caller::{NO_BODY, items, until};
+use crate::kafka::Request;
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
@@ -15,6 +16,8 @@ use std::time::Duration;
 
 const PARTITIONS_MAX: usize = 4;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
+const INVALID_PARTITIONS: i16 = 37;
+const POLICY_VIOLATION: i16 = 44;
 
 impl Run {
     fn path(&self, topic: usize) -> String {
@@ -91,9 +94,19 @@ impl Run {
         self.check_queue(topic, 1).await
     }
 
-    pub(super) async fn add_partition(&mut self, topic: usize) -> Result<()> {
+    pub(super) async fn add_partition(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
         let partitions = PARTITIONS_MAX.min(self.topics[topic].partitions.len() + 1);
-        self.alter(topic, json!({"partitions": partitions})).await?;
+        match protocol {
+            Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
+            Protocol::Kafka => {
+                // A repeat, like a request at the maximum, is no increase.
+                let code = self.kafka(Api::CreatePartitions, &self.request(topic, partitions)).await?.code;
+                ensure!(
+                    [0, INVALID_PARTITIONS].contains(&code),
+                    "CreatePartitions returned error code {code}"
+                );
+            }
+        }
         self.topics[topic].partitions.resize_with(partitions, Default::default);
         self.await_metadata(topic).await
     }
@@ -147,6 +160,39 @@ impl Run {
             self.topics[topic].queues[queue].clear();
         }
         self.await_metadata(topic).await
+    }
+
+    /// Deletes the records before one that is inside a batch if there is one, or with every fourth `pick` all of a partition.
+    pub(super) async fn purge(&mut self, topic: usize, pick: usize) -> Result<()> {
+        let model = &self.topics[topic];
+        let (inside, others): (Vec<_>, Vec<_>) = model
+            .positions()
+            .into_iter()
+            .partition(|(partition, offset)| model.partitions[*partition].inside_batches.contains(offset));
+        let positions = if inside.is_empty() { others } else { inside };
+        let Some(&(partition, offset)) = positions.get(pick % positions.len().max(1)) else { return Ok(()) };
+        let (offset, start) = match pick % 4 {
+            0 => (-1, model.partitions[partition].records.len()),
+            _ => (offset.try_into()?, offset),
+        };
+        let response =
+            self.kafka(Api::DeleteRecords, &Request { offset, ..self.request(topic, partition) }).await?;
+        let expected = if model.compact { (POLICY_VIOLATION, -1) } else { (0, start.try_into()?) };
+        ensure!(
+            (response.code, response.number) == expected,
+            "DeleteRecords returned {response:?}, not {expected:?}"
+        );
+        if !model.compact {
+            self.topics[topic].partitions[partition].start = start;
+            let is_deleted = |position: &Position| position.0 == partition && position.1 < start;
+            for queue in 0..2 {
+                for position in self.topics[topic].queues[queue].in_flight().into_iter().filter(is_deleted) {
+                    self.ack(topic, queue, position, Verdict::Done).await?;
+                }
+                self.topics[topic].queues[queue].jobs.retain(|position, _| !is_deleted(position));
+            }
+        }
+        self.read(topic, Protocol::Http, (partition, 0)).await
     }
 
     pub(super) async fn restart(&mut self, kill: bool) -> Result<()> {
@@ -216,6 +262,8 @@ impl Run {
             }
         }
         let has_open = model.queues.iter().any(Queue::has_waiting);
+        let is_cut = model.partitions.iter().any(|log| log.inside_batches.contains(&log.start));
+        self.reach("a log that starts inside a batch is restored", is_cut);
         self.reach("a Kafka record is restored", has_kafka);
         self.reach("a queue with open jobs is restored", has_open);
     }

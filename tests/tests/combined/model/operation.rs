@@ -80,7 +80,13 @@ pub(super) enum Action {
     Lag,
     Compact,
     Trim,
-    AddPartition,
+    /// Deletes the oldest records of one partition with DeleteRecords.
+    Purge {
+        pick: usize,
+    },
+    AddPartition {
+        protocol: Protocol,
+    },
     Recreate {
         protocol: Protocol,
         partitions: usize,
@@ -121,7 +127,9 @@ const PHRASES: &[(u32, Phrase)] = &[
     (4, |c| vec![c.disruption()]),
     (1, |c| vec![c.on(Action::Compact)]),
     (1, |c| vec![c.on(Action::Trim)]),
-    (3, |c| vec![c.on(Action::AddPartition)]),
+    (2, |c| vec![c.take(), c.purge(), c.take()]),
+    (2, |c| vec![c.publish(), c.purge(), c.disruption()]),
+    (3, |c| vec![c.with(|c| Action::AddPartition { protocol: c.protocol() })]),
 ];
 
 pub(super) fn sequence(seed: u64) -> Vec<Operation> {
@@ -199,6 +207,10 @@ impl Choices {
 
     fn republish(&mut self) -> Operation {
         self.with(|c| Action::Republish { protocol: c.protocol(), to: c.one_of(&[0, 1]) })
+    }
+
+    fn purge(&mut self) -> Operation {
+        self.with(|c| Action::Purge { pick: c.pick() })
     }
 
     fn recreate(&mut self) -> Operation {

@@ -44,6 +44,7 @@ impl Run {
                 batch.len(),
                 found.len()
             );
+            self.topics[topic].partitions[partition].inside_batches.extend(end + 1..end + batch.len());
             for (record, found) in batch.into_iter().zip(&found) {
                 self.append(topic, record, found)?;
             }
@@ -167,7 +168,12 @@ impl Run {
     }
 
     /// Compares a partition with the model, from a position to its end.
-    async fn read(&self, topic: usize, protocol: Protocol, (partition, from): Position) -> Result<()> {
+    pub(super) async fn read(
+        &self,
+        topic: usize,
+        protocol: Protocol,
+        (partition, from): Position,
+    ) -> Result<()> {
         let model = &self.topics[topic];
         let (start, end) = (model.partitions[partition].start, model.partitions[partition].records.len());
         let offsets = match protocol {

@@ -23,6 +23,8 @@ pub(super) struct Log {
     pub(super) start: usize,
     /// Every record by its offset, also those that were removed.
     pub(super) records: Vec<Expected>,
+    /// The offsets of published records that are not the first of their batch.
+    pub(super) inside_batches: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -69,7 +71,7 @@ impl Topic {
         &self.partitions[partition].records[offset]
     }
 
-    /// Returns the positions that retention has not removed.
+    /// Returns the positions that have not been deleted.
     pub(super) fn positions(&self) -> Vec<Position> {
         let logs = self.partitions.iter().enumerate();
         logs.flat_map(|(index, log)| (log.start..log.records.len()).map(move |offset| (index, offset)))

@@ -1,0 +1,45 @@
+//! DeleteRecords.
+
+use super::{Admin, concurrently};
+use crate::kafka::{Begun, Conversation, deferred, topic_code};
+use crate::service::error::ServiceError;
+use pubsub_core::ids::Offset;
+use pubsub_core::kafka::Code;
+use pubsub_core::kafka::answers::OfTopic;
+use pubsub_core::kafka::cluster::DeleteRecords;
+use pubsub_core::kafka::codec::{Reader, Writer};
+use pubsub_core::wire::error::ErrorCode;
+
+impl Conversation {
+    pub(super) fn delete_records(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
+        let DeleteRecords { topics, timeout_ms } = DeleteRecords::read(request)?;
+        let admin = self.admin(timeout_ms);
+        Ok(deferred(async move {
+            let all = concurrently(topics.into_iter().map(|topic| admin.purge(topic))).await;
+            DeleteRecords::respond(&mut to, &all);
+            to
+        }))
+    }
+}
+
+impl Admin {
+    async fn purge(&self, (name, partitions): OfTopic<Option<Offset>>) -> OfTopic<Result<Offset, Code>> {
+        // A negative index becomes one that no topic has.
+        let wanted = partitions.iter().map(|(index, before)| (index.cast_unsigned(), *before)).collect();
+        let results = match self.service.purge(&self.cx, &name, wanted, self.deadline).await {
+            Ok(results) => results.into_iter().map(|result| result.map_err(|error| code(&error))).collect(),
+            Err(error) => vec![Err(code(&error)); partitions.len()],
+        };
+        (name, partitions.into_iter().map(|(index, _)| index).zip(results).collect())
+    }
+}
+
+fn code(error: &ServiceError) -> Code {
+    match error.code() {
+        ErrorCode::OffsetOutOfRange => Code::OffsetOutOfRange,
+        ErrorCode::Conflict => Code::PolicyViolation,
+        ErrorCode::Unsupported => Code::UnsupportedVersion,
+        ErrorCode::OutcomeUnknown => Code::RequestTimedOut,
+        _ => topic_code(error),
+    }
+}

@@ -1,0 +1,161 @@
+//! Deleting the oldest records of partitions on request.
+
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult, past_the_end, unavailable};
+use crate::service::topics::Topic;
+use futures::StreamExt;
+use futures::future::join_all;
+use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::partition::{PURGE_LEVEL, ReplicaView, Role};
+use pubsub_core::peer::Request;
+use pubsub_core::wire::error::ErrorCode;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const ACTION: &str = "topic.purge";
+/// Partitions of one topic that are purged concurrently.
+const PARTITIONS_AT_ONCE: usize = 64;
+/// How long a leader's response may take after its deadline, and a broker to drop its cache.
+const PEER_WAIT: Duration = Duration::from_secs(1);
+
+impl Service {
+    /// Deletes the records below an offset, or below the high watermark, in each of these partitions. Returns each one's new start
+    /// once it is durable on every live replica, and on every replica that could become leader.
+    ///
+    /// # Errors
+    /// 401, 403 or 404; `CONFLICT` for a topic that is only compacted; `UNSUPPORTED` during an upgrade. For a partition also
+    /// `OFFSET_OUT_OF_RANGE`, 503 if nothing was deleted, and 504 if records may have been. Repeating an offset is safe.
+    ///
+    /// # Cancel safety
+    /// Dropping the future does not stop the deletion.
+    pub(crate) async fn purge(
+        &self,
+        cx: &Context,
+        name: &str,
+        partitions: Vec<(u32, Option<Offset>)>,
+        deadline: Instant,
+    ) -> ServiceResult<Vec<ServiceResult<Offset>>> {
+        let topic = self.topic_to_manage(cx, name, ACTION).await?;
+        self.check_purge(&topic, deadline).await.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
+        let (service, cx) = (self.clone(), cx.clone());
+        // A task, so that a client that disconnects cannot keep its deletion out of the audit log.
+        let task = tokio::spawn(async move {
+            let (service, topic) = (&service, &topic);
+            let purges = futures::stream::iter(partitions).map(|(partition, before)| async move {
+                service.purge_at_leader(topic.partition(partition)?, before, deadline).await
+            });
+            let results: Vec<_> = purges.buffered(PARTITIONS_AT_ONCE).collect().await;
+            // One line for the partitions that were purged, and one for the others.
+            if results.iter().any(Result::is_ok) {
+                cx.audit(ACTION, topic.name.as_str(), None);
+            }
+            let errors = results.iter().filter_map(|result| result.as_ref().err());
+            if let Some(error) = errors.max_by_key(|error| error.0.ambiguous == Some(true)) {
+                cx.audit(ACTION, topic.name.as_str(), Some(error));
+            }
+            results
+        });
+        task.await.map_err(|_| unconfirmed())
+    }
+
+    async fn check_purge(&self, topic: &Topic, deadline: Instant) -> ServiceResult<()> {
+        if topic.entry.config.is_only_compacted() {
+            let detail = format!(
+                "topic {} is compacted and has no retention, so its records cannot be deleted by offset",
+                topic.name
+            );
+            return Err(ServiceError::new(ErrorCode::Conflict, detail));
+        }
+        if !self.await_level(PURGE_LEVEL, deadline).await {
+            let detail =
+                "records cannot be deleted by offset until about ten minutes after all brokers are upgraded";
+            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
+        }
+        Ok(())
+    }
+
+    async fn purge_at_leader(
+        &self,
+        partition: TopicPartition,
+        before: Option<Offset>,
+        deadline: Instant,
+    ) -> ServiceResult<Offset> {
+        let leader = self.leader(partition).ok_or_else(|| no_leader(partition))?;
+        if leader == self.id {
+            return self.purge_here(partition, before, deadline).await;
+        }
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        self.query_peer(leader, &Request::Purge { partition, before, timeout_ms }, timeout + PEER_WAIT).await
+    }
+
+    /// Serves an authorized purge of a partition that is led here.
+    pub(super) async fn purge_here(
+        &self,
+        partition: TopicPartition,
+        before: Option<Offset>,
+        deadline: Instant,
+    ) -> ServiceResult<Offset> {
+        let led = self.broker.online_view(partition).filter(|view| view.role == Role::Leader);
+        let ReplicaView { leader_epoch: epoch, acked_end, .. } = led.ok_or_else(|| no_leader(partition))?;
+        // The high watermark of a replaced leader, and at first that of a new one, is below what was acknowledged.
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        if !self.broker.inner.replicas.confirm(partition, epoch, timeout).await {
+            return Err(no_leader(partition));
+        }
+        let needed = before.map_or(acked_end, |before| before.min(acked_end));
+        let view =
+            self.await_as_leader(partition, epoch, deadline, |view| view.high_watermark >= needed).await;
+        let ReplicaView { log_start, high_watermark, log_end, .. } =
+            view.ok_or_else(|| no_leader(partition))?;
+        let start = before.unwrap_or(high_watermark).max(log_start);
+        if start > high_watermark {
+            let detail =
+                format!("offset {start} is above the high watermark {high_watermark}; nothing was deleted");
+            return Err(past_the_end(detail, partition.partition, log_end));
+        }
+        self.broker.trim(partition, epoch, start).await;
+        let view = self.await_as_leader(partition, epoch, deadline, |view| view.low_watermark >= start).await;
+        let start = view.ok_or_else(|| unconfirmed().partition(partition.partition))?.low_watermark;
+        self.drop_cached(partition).await;
+        Ok(start)
+    }
+
+    /// Waits until a partition's state fits. Returns `None` at the deadline, or once this broker does not lead it in that epoch.
+    async fn await_as_leader(
+        &self,
+        partition: TopicPartition,
+        epoch: LeaderEpoch,
+        deadline: Instant,
+        fits: impl Fn(&ReplicaView) -> bool,
+    ) -> Option<ReplicaView> {
+        let leads = |view: &ReplicaView| view.role == Role::Leader && view.leader_epoch == epoch;
+        let mut views = self.broker.view(partition)?;
+        let found =
+            tokio::time::timeout_at(deadline, views.wait_for(|view| !leads(view) || fits(view))).await;
+        Some(found.ok()?.ok()?.clone()).filter(leads)
+    }
+
+    /// Keeps brokers without a replica, which do not learn where the log starts, from delivering deleted jobs from their caches.
+    async fn drop_cached(&self, partition: TopicPartition) {
+        let Some(image) = self.broker.image() else { return };
+        let Some(entry) = image.partition(partition) else { return };
+        let request = Request::DropCached(partition);
+        let others = image.live_brokers().filter(|id| !entry.replicas.contains(id));
+        // Errors are ignored: the cache of a broker that does not respond expires soon.
+        join_all(others.map(|id| self.query_peer::<()>(id, &request, PEER_WAIT))).await;
+    }
+}
+
+fn no_leader(partition: TopicPartition) -> ServiceError {
+    let detail =
+        "the partition has no leader that can reach its in-sync replicas, so nothing was deleted; try again";
+    unavailable(detail).partition(partition.partition)
+}
+
+fn unconfirmed() -> ServiceError {
+    let detail =
+        "not all replicas confirmed the deletion in time, and it may or may not last; repeat the request";
+    ServiceError::new(ErrorCode::OutcomeUnknown, detail)
+}

@@ -1,0 +1,236 @@
+//! DescribeAcls: grants as Kafka's access control entries.
+//!
+//! A service account is the principal `ServiceAccount:namespace/name`, and the tokens of a grant are `Grant:name`. Neither is a
+//! `User`, so entries that MirrorMaker copies to a Kafka cluster give nobody there a permission by accident.
+
+use super::{Outcome, outcomes};
+use crate::access::{Action, DEAD_LETTERS, Grant, Grants};
+use crate::kafka::Code;
+use crate::kafka::codec::{Malformed, Reader, Writer};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Entries in one response. A grant stands for the product of its principals, names and operations.
+const ENTRIES_MAX: usize = 50_000;
+
+/// In every field of a filter, the values for a type that the client does not know, and for all types.
+const UNKNOWN: i8 = 0;
+const ANY: i8 = 1;
+/// Resource types.
+const TOPIC: i8 = 2;
+const GROUP: i8 = 3;
+/// Pattern types. `MATCH` selects the patterns that apply to a name.
+const MATCH: i8 = 2;
+const LITERAL: i8 = 3;
+const PREFIXED: i8 = 4;
+/// The only permission type of grants.
+const ALLOW: i8 = 3;
+/// Operations.
+const READ: i8 = 3;
+const WRITE: i8 = 4;
+const CREATE: i8 = 5;
+const DELETE: i8 = 6;
+const ALTER: i8 = 7;
+const DESCRIBE: i8 = 8;
+const DESCRIBE_CONFIGS: i8 = 10;
+const ALTER_CONFIGS: i8 = 11;
+
+/// A resource type, a name and a pattern type.
+type Resource = (i8, String, i8);
+/// The principals and operations that are allowed on each resource.
+pub type Acls = BTreeMap<Resource, BTreeSet<(Arc<str>, i8)>>;
+
+/// A DescribeAcls request.
+#[derive(Clone, Debug)]
+pub struct Filter {
+    resource_type: i8,
+    name: Option<String>,
+    pattern_type: i8,
+    principal: Option<String>,
+    host: Option<String>,
+    operation: i8,
+    permission: i8,
+}
+
+impl Filter {
+    /// Reads the request.
+    ///
+    /// # Errors
+    /// [`Malformed`].
+    pub fn read(from: &mut Reader<'_>) -> Result<Self, Malformed> {
+        Ok(Self {
+            resource_type: from.i8()?,
+            name: from.nullable_string()?.map(str::to_owned),
+            pattern_type: from.i8()?,
+            principal: from.nullable_string()?.map(str::to_owned),
+            host: from.nullable_string()?.map(str::to_owned),
+            operation: from.i8()?,
+            permission: from.i8()?,
+        })
+    }
+
+    /// Returns the entries that the grants amount to and the filter selects.
+    ///
+    /// # Errors
+    /// The filter has an unknown type, or selects too many entries.
+    pub fn select(&self, grants: &Grants) -> Result<Acls, (Code, Arc<str>)> {
+        if [self.resource_type, self.pattern_type, self.operation, self.permission].contains(&UNKNOWN) {
+            return Err((Code::InvalidRequest, "the filter contains an unknown type".into()));
+        }
+        let (mut acls, mut entries) = (Acls::new(), 0);
+        if ![ANY, ALLOW].contains(&self.permission) || self.host.as_ref().is_some_and(|host| host != "*") {
+            return Ok(acls);
+        }
+        for (name, grant) in grants {
+            let mut principals = principals(name, grant);
+            principals
+                .retain(|principal| self.principal.as_deref().is_none_or(|wanted| wanted == &**principal));
+            if principals.is_empty() {
+                continue;
+            }
+            let selected = permissions(grant).into_iter().filter(|(resource, operation)| {
+                [ANY, *operation].contains(&self.operation) && self.selects(resource)
+            });
+            for (resource, operation) in selected {
+                entries += principals.len();
+                if entries > ENTRIES_MAX {
+                    let message =
+                        format!("more than {ENTRIES_MAX} entries match; filter by principal or resource");
+                    return Err((Code::PolicyViolation, message.into()));
+                }
+                let allowed = principals.iter().map(|principal| (Arc::clone(principal), operation));
+                acls.entry(resource).or_default().extend(allowed);
+            }
+        }
+        Ok(acls)
+    }
+
+    fn selects(&self, (resource_type, name, pattern_type): &Resource) -> bool {
+        let fits = |wanted: &str| match (self.pattern_type, *pattern_type) {
+            (MATCH, PREFIXED) => wanted.starts_with(name.as_str()),
+            (MATCH, _) => name == wanted || name == "*",
+            _ => name == wanted,
+        };
+        [ANY, *resource_type].contains(&self.resource_type)
+            && [ANY, MATCH, *pattern_type].contains(&self.pattern_type)
+            && self.name.as_deref().is_none_or(fits)
+    }
+}
+
+fn principals(name: &str, grant: &Grant) -> Vec<Arc<str>> {
+    let accounts = grant.service_accounts.iter().map(|account| format!("ServiceAccount:{account}"));
+    accounts.chain(grant.tokens.first().map(|_| format!("Grant:{name}"))).map(Arc::from).collect()
+}
+
+/// Returns the operations that a grant allows, with their resources.
+fn permissions(grant: &Grant) -> BTreeSet<(Resource, i8)> {
+    let mut all = BTreeSet::new();
+    let mut allow = |resource_type, pattern: &str, operations: &[i8]| {
+        let resource = match pattern.strip_suffix('*') {
+            None | Some("") => (resource_type, pattern.to_owned(), LITERAL),
+            Some(prefix) => (resource_type, prefix.to_owned(), PREFIXED),
+        };
+        all.extend(operations.iter().map(|operation| (resource.clone(), *operation)));
+    };
+    for action in &grant.allow {
+        let (on_topics, on_groups): (&[i8], &[i8]) = match action {
+            Action::Publish => (&[WRITE, DESCRIBE, DESCRIBE_CONFIGS], &[]),
+            Action::Read => (&[READ, DESCRIBE, DESCRIBE_CONFIGS], &[READ, DESCRIBE]),
+            Action::Manage => {
+                (&[CREATE, DELETE, ALTER, ALTER_CONFIGS, DESCRIBE, DESCRIBE_CONFIGS], &[DELETE])
+            }
+        };
+        for topic in &grant.topics {
+            allow(TOPIC, topic, on_topics);
+            if *action == Action::Read && !topic.ends_with('*') {
+                allow(TOPIC, &format!("{topic}{DEAD_LETTERS}"), on_topics);
+            }
+        }
+        grant.groups.iter().for_each(|group| allow(GROUP, group, on_groups));
+    }
+    all
+}
+
+/// Writes the response.
+pub fn respond(to: &mut Writer, acls: Result<Acls, (Code, Arc<str>)>) {
+    let (outcome, acls): (Outcome, Vec<_>) = match acls {
+        Ok(acls) => (Ok(()), acls.into_iter().collect()),
+        Err(error) => (Err(error), Vec::new()),
+    };
+    outcomes()(to.i32(0), &outcome);
+    to.list(&acls, |to, ((resource_type, name, pattern_type), entries)| {
+        to.i8(*resource_type).string(name).i8(*pattern_type);
+        to.list(&Vec::from_iter(entries), |to, (principal, operation)| {
+            to.string(principal).string("*").i8(*operation).i8(ALLOW).tags();
+        });
+        to.tags();
+    });
+    to.tags();
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::json;
+
+    const ALL: Filter = Filter {
+        resource_type: ANY,
+        name: None,
+        pattern_type: ANY,
+        principal: None,
+        host: None,
+        operation: ANY,
+        permission: ANY,
+    };
+
+    fn grants() -> Grants {
+        let grants = json!({
+            "billing": {"tokens": [{"sha256": "ab"}], "topics": ["orders"], "groups": ["bill*"], "allow": ["read"]},
+            "shop": {"service_accounts": ["shop/web"], "topics": ["ord*"], "allow": ["publish"]},
+            "ops": {"service_accounts": ["ops/*"], "topics": ["*"], "allow": ["manage"]},
+        });
+        serde_json::from_value(grants).unwrap()
+    }
+
+    fn names(filter: &Filter) -> Vec<String> {
+        filter.select(&grants()).unwrap().into_keys().map(|(_, name, _)| name).collect()
+    }
+
+    #[test]
+    fn a_grant_becomes_entries_that_name_no_token() {
+        let filter = Filter { principal: Some("Grant:billing".to_owned()), operation: READ, ..ALL };
+        let entries = BTreeSet::from([(Arc::from("Grant:billing"), READ)]);
+        let expected =
+            [(TOPIC, "orders", LITERAL), (TOPIC, "orders.dead", LITERAL), (GROUP, "bill", PREFIXED)];
+        let expected =
+            expected.map(|(kind, name, pattern)| ((kind, name.to_owned(), pattern), entries.clone()));
+        assert_eq!(filter.select(&grants()).unwrap(), Acls::from(expected));
+    }
+
+    #[test]
+    fn filters_select_as_in_kafka() {
+        let named = |name: &str, pattern_type| Filter { name: Some(name.to_owned()), pattern_type, ..ALL };
+        assert_eq!(names(&ALL), ["*", "ord", "orders", "orders.dead", "bill"]);
+        assert_eq!(names(&named("orders", MATCH)), ["*", "ord", "orders"]);
+        assert_eq!(names(&named("orders", ANY)), ["orders"]);
+        assert_eq!(names(&named("ord", PREFIXED)), ["ord"]);
+        assert_eq!(names(&Filter { resource_type: GROUP, ..ALL }), ["bill"]);
+        assert_eq!(names(&Filter { operation: WRITE, ..ALL }), ["ord"]);
+        let host = Some("10.0.0.1".to_owned());
+        for nothing in [named("ord", LITERAL), Filter { permission: 2, ..ALL }, Filter { host, ..ALL }] {
+            assert!(names(&nothing).is_empty(), "{nothing:?}");
+        }
+        assert_eq!(named("ord", UNKNOWN).select(&grants()).unwrap_err().0, Code::InvalidRequest);
+    }
+
+    #[test]
+    fn a_response_does_not_grow_with_the_product_of_a_grants_lists() {
+        let many = |prefix| (0..200).map(|index| format!("{prefix}{index}")).collect();
+        let allow = BTreeSet::from([Action::Manage]);
+        let grant = Grant { service_accounts: many("a/"), topics: many("t"), allow, ..Grant::default() };
+        let grants = Grants::from([("large".to_owned(), grant)]);
+        assert_eq!(ALL.select(&grants).unwrap_err().0, Code::PolicyViolation);
+        assert_eq!(Filter { name: Some("t7".to_owned()), ..ALL }.select(&grants).unwrap().len(), 1);
+    }
+}

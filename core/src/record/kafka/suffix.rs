@@ -1,0 +1,138 @@
+//! The part of a batch that remains when a log starts inside it.
+
+use super::{put_varint, sign, take_bytes, take_varint};
+use crate::ids::Offset;
+use crate::record::sparse::SPARSE;
+use crate::record::{Batch, BatchError, frame_end, u32_at};
+use bytes::BytesMut;
+use std::ops::Range;
+
+/// Where the header of a Kafka batch has the offset delta of its last record.
+const LAST_OFFSET_DELTA: Range<usize> = 23..27;
+
+impl Batch {
+    /// Returns a batch of the same form that begins at `start`, or `None` if no record lies at or after it. Records keep their
+    /// offsets and timestamps. A batch that is cut loses its producer.
+    ///
+    /// # Errors
+    /// As [`Batch::plain`].
+    pub fn suffix(&self, start: Offset) -> Result<Option<Self>, BatchError> {
+        if start >= self.end_offset() || self.is_gap() {
+            return Ok(None);
+        }
+        let skipped = self.delta_of(start);
+        if skipped == 0 {
+            return Ok(Some(self.clone()));
+        }
+        let count = self.count() - skipped;
+        let cut = if self.is_kafka() {
+            let (records, body) = kafka_records_from(&self.kafka_body()?, skipped)?;
+            let mut inner = self.kafka_with(records, &body);
+            inner[LAST_OFFSET_DELTA].copy_from_slice(&(count - 1).to_be_bytes());
+            sign(&mut inner);
+            (records > 0).then(|| self.spanning(start, count, self.flags(), &inner))
+        } else {
+            let frames = frames_from(&self.frames()?, skipped)?;
+            let plain =
+                (!frames.is_empty()).then(|| self.spanning(start, count, self.flags() & SPARSE, &frames));
+            plain.map(|plain| self.compression().and_then(|how| plain.compressed(how)).unwrap_or(plain))
+        };
+        Ok(cut.map(|cut| cut.without_producer()))
+    }
+
+    /// Returns a batch with this one's header, but for its offsets and flags.
+    fn spanning(&self, start: Offset, count: u32, flags: u16, body: &[u8]) -> Self {
+        let mut header = BytesMut::from(&self.bytes[..crate::record::HEADER_BYTES]);
+        header[8..16].copy_from_slice(&start.to_le_bytes());
+        header[44..48].copy_from_slice(&count.to_le_bytes());
+        Self { bytes: header.freeze() }.with_frames(flags, &[body])
+    }
+}
+
+/// Returns the frames whose offset delta is at least `skipped`, with deltas that count from there.
+fn frames_from(mut rest: &[u8], skipped: u32) -> Result<Vec<u8>, BatchError> {
+    let (mut kept, mut frame) = (Vec::new(), 0);
+    while !rest.is_empty() {
+        let (bytes, others) = rest.split_at(frame_end(rest, 0).ok_or(BatchError::Frame { frame })?);
+        if let Some(delta) = u32_at(bytes, 4).checked_sub(skipped) {
+            kept.extend_from_slice(&bytes[..4]);
+            kept.extend_from_slice(&delta.to_le_bytes());
+            kept.extend_from_slice(&bytes[8..]);
+        }
+        (rest, frame) = (others, frame + 1);
+    }
+    Ok(kept)
+}
+
+/// As [`frames_from`], for the records of a Kafka batch. Also returns their number.
+fn kafka_records_from(mut rest: &[u8], skipped: u32) -> Result<(u32, Vec<u8>), BatchError> {
+    let (mut kept, mut count, mut frame, mut record) = (Vec::new(), 0, 0, Vec::new());
+    while !rest.is_empty() {
+        let (before, delta, after) = around_delta(&mut rest).ok_or(BatchError::Frame { frame })?;
+        if delta >= i64::from(skipped) {
+            record.clear();
+            record.extend_from_slice(before);
+            put_varint(&mut record, delta - i64::from(skipped));
+            record.extend_from_slice(after);
+            put_varint(&mut kept, i64::try_from(record.len()).expect("bounded by limits"));
+            kept.extend_from_slice(&record);
+            count += 1;
+        }
+        frame += 1;
+    }
+    Ok((count, kept))
+}
+
+/// Takes a record, and returns its offset delta with the bytes before and after it.
+fn around_delta<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8], i64, &'a [u8])> {
+    let record = take_bytes(rest)??;
+    let mut after = record.get(1..)?;
+    let _timestamp_delta = take_varint(&mut after)?;
+    let before = &record[..record.len() - after.len()];
+    Some((before, take_varint(&mut after)?, after))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::ids::{LeaderEpoch, Offset};
+    use crate::record::{Batch, BatchBuilder, Compression, Thinned, ValueKind};
+
+    /// Returns the offsets 100 to 299 as a plain, a compressed and a Kafka batch, and each also with most records compacted away.
+    fn forms() -> Vec<Batch> {
+        let mut builder = BatchBuilder::new();
+        for index in 0..200 {
+            builder.push(Some(b"key"), br#"{"h":"1"}"#, ValueKind::Json, index.to_string().as_bytes());
+        }
+        let plain = builder.build(100, LeaderEpoch(2), 1_000).unwrap();
+        let kafka = Batch::of_kafka(&plain.to_kafka().unwrap()).unwrap().0.placed(100, LeaderEpoch(2), 1_000);
+        let whole = [plain.compressed(Compression::Zstd).unwrap(), plain, kafka];
+        let thin = |batch: &Batch| match batch.thinned(|record| record.offset % 7 == 0).unwrap().0 {
+            Thinned::Some(thin) => thin,
+            other => panic!("{other:?}"),
+        };
+        whole.iter().map(thin).chain(whole.clone()).collect()
+    }
+
+    fn records_from(batch: &Batch, start: Offset) -> Vec<String> {
+        let dense = batch.dense().unwrap();
+        let records = dense.iter().flat_map(Batch::records).filter(|record| record.offset >= start);
+        records.map(|record| format!("{record:?}")).collect()
+    }
+
+    #[test]
+    fn a_suffix_is_a_valid_batch_with_the_same_records_from_its_start_on() {
+        for (batch, start) in forms().iter().flat_map(|batch| (0..=301).map(move |start| (batch, start))) {
+            let expected = records_from(batch, start);
+            let Some(suffix) = batch.suffix(start).unwrap() else {
+                assert!(expected.is_empty(), "{batch:?} from {start}");
+                continue;
+            };
+            let suffix = Batch::decode(suffix.bytes().clone()).unwrap();
+            suffix.check_stored().unwrap();
+            assert_eq!((suffix.base_offset(), suffix.end_offset()), (start.max(100), 300));
+            assert_eq!((suffix.is_kafka(), suffix.is_sparse()), (batch.is_kafka(), batch.is_sparse()));
+            assert_eq!(records_from(&suffix, 0), expected, "{batch:?} from {start}");
+        }
+    }
+}
