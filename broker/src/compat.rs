@@ -91,6 +91,7 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
         | Request::Purge { .. }
         | Request::DropCached(_)
         | Request::SearchTime(..)
+        | Request::ListEpochs(_)
         | Request::CountBytes(..) => return None,
     };
     Some((RequestHead { method: method.to_owned(), path, headers }, body))

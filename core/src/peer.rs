@@ -65,6 +65,8 @@ pub enum Request {
     SearchTime(TopicPartition, Range<Offset>, TimeQuery),
     /// Returns about how many bytes these offsets take in the receiver's replicas. Counting may stop at the given number.
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
+    /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
+    ListEpochs(TopicPartition),
 }
 
 impl Request {

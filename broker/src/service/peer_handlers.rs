@@ -69,6 +69,7 @@ impl Service {
             Request::SearchTime(partition, offsets, query) => {
                 ok(self.search_time_here(partition, offsets, query).await?)
             }
+            Request::ListEpochs(partition) => ok(self.epochs_here(partition).await?),
             Request::CountBytes(ranges, enough) => ok(self.count_bytes_here(ranges, enough).await?),
         })
     }
