@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers storage-scale image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers storage-scale image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -83,6 +83,17 @@ operator: helm ## Test the operator and the chart against a real Kubernetes API
 
 clients: ## Install the Python and the JavaScript client, and test them, and Kafka clients, against real brokers
 	@scripts/clients.sh
+
+kafka: kafka-differential kafka-applications kafka-clients kafka-suite ## Run all tests of Kafka compatibility
+
+kafka-differential: ## Compare what Kafka clients observe with Apache Kafka's recorded results (NAME=regular expression)
+	@scripts/kafka-compatibility.sh differential '$(NAME)'
+
+kafka-record: ## Record Apache Kafka's results for kafka-differential (NAME=regular expression)
+	@scripts/kafka-compatibility.sh record '$(NAME)'
+
+kafka-applications: ## Run Kafka's tools, Streams, Connect and MirrorMaker 2 against real brokers (NAME=part of a test's name)
+	@scripts/kafka-compatibility.sh applications '$(NAME)'
 
 kafka-clients: ## Test all Kafka clients, in five languages, against real brokers
 	@scripts/kafka-clients.sh

@@ -52,7 +52,7 @@ python_packages() {
 }
 
 compile() {
-    javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path,-try -Werror -cp "$1/*" -d "$work" "${@:2}"
+    javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path,-try -Werror -cp "$1/*" -d "$work" "$sources/Supervised.java" "${@:2}"
 }
 
 case $mode in
@@ -85,7 +85,9 @@ if [ "$mode" = applications ]; then
     compile "$KAFKA_JARS" "$sources"/applications/*.java
     go=$("$root/scripts/go.sh")/go
     (cd "$sources" && GOMODCACHE=$cache/go GOFLAGS=-modcacherw "$go" build -o "$work" ./segmentio)
-    "$python" -m pytest -v --tb=short --timeout 900 -W ignore -p no:cacheprovider -k "$pattern" "$sources"/applications/check_*.py
+    # The files are not named test_*.py, so that scripts/clients.sh does not collect them.
+    cd "$sources/applications"
+    "$python" -m pytest -v --tb=short --timeout 900 -W ignore -p no:cacheprovider --noconftest -p shared_fixtures -k "$pattern" check_*.py
 else
     compile "$KAFKA_JARS" "$sources"/differential/*.java
     "$python" "$sources/differential/run.py" "$mode" "$pattern"

@@ -61,6 +61,7 @@ lint_stages() {
 
 client_stages() {
     stage clients scripts/clients.sh
+    stage kafka scripts/kafka-compatibility.sh differential
     stage console scripts/console.sh
 }
 

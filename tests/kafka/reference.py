@@ -87,7 +87,7 @@ class Kafka:
         with open(self.directory / f"{number}.log", "wb") as log:
             format_storage = ["kafka.tools.StorageTool", "format", "-t", "cHVic3ViLWJlbmNoLTAwMQ", "-c", file]
             subprocess.run([*JAVA, *format_storage], stdout=log, check=True)
-            self._running.append(subprocess.Popen([*JAVA, "kafka.Kafka", file], stdout=log, stderr=log))
+            self._running.append(subprocess.Popen([*JAVA, "Supervised", "kafka.Kafka", file], stdout=log, stderr=log))
 
     def _ready(self) -> bool | None:
         for number, process in enumerate(self._running, 1):

@@ -22,7 +22,7 @@ import org.apache.kafka.common.utils.Utils;
  * The cases also run against Kafka when its results are recorded, which shows that they expect the right thing.
  */
 final class Versions {
-    /** Kafka advertises more APIs than there are cases, and versions of Produce that it rejects. */
+    /** Kafka advertises more APIs than there are cases. */
     private static final boolean REFERENCE = Boolean.getBoolean("reference");
     private static final String LOGIN = "\0any\0secret";
 
@@ -62,10 +62,12 @@ final class Versions {
         require(range != null, "not advertised");
         s.topic(1);
         s.fill(s.partition(0), 3);
-        int first = Math.max(range.get("minVersion").asInt(), REFERENCE ? api.lowestSupportedVersion() : 0);
-        for (int next = first; next <= range.get("maxVersion").asInt(); next++) {
+        for (int next = range.get("minVersion").asInt(); next <= range.get("maxVersion").asInt(); next++) {
             int version = next;
             String outcome = s.outcome(() -> {
+                if (api == ApiMessageType.PRODUCE && version < api.lowestSupportedVersion()) {
+                    return removedProduce(s, version);
+                }
                 require(version >= api.lowestSupportedVersion() && version <= api.highestSupportedVersion(true), "not in Kafka 4.1");
                 test.run(s, version);
                 return "ok";
@@ -75,6 +77,16 @@ final class Versions {
                 s.note("version " + version, () -> outcome);
             }
         }
+    }
+
+    /** Both systems advertise Produce 0 to 2 and close the connection: librdkafka compresses only if it sees version 0. */
+    private static String removedProduce(Scenario s, int version) throws Exception {
+        Wire wire = s.broker(1);
+        // A header without a client id, acks 1, a timeout and no topics.
+        wire.writeFrame(ByteBuffer.allocate(20).putShort((short) 0).putShort((short) version).putInt(1).putShort((short) -1)
+                .putShort((short) 1).putInt(1_000).putInt(0).array());
+        equal(s.outcome(wire::readFrame), "EOFException");
+        return "ok";
     }
 
     static void require(boolean condition, String otherwise) {

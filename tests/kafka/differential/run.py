@@ -35,7 +35,7 @@ def observe(system: Kafka | Pubsub, pattern: str) -> tuple[dict[str, str], list[
     """Run the scenarios, and return their observations and the Java client's log."""
     brokers = ",".join(system.kafka)
     options = [f"-Dreference={isinstance(system, Kafka)}", f"-Dsasl={system.sasl}", f"-Ddeadline={DEADLINE}"]
-    command = [*JAVA, *options, "Differential", brokers, pattern]
+    command = [*JAVA, *options, "Supervised", "Differential", brokers, pattern]
     found = librdkafka_scenarios.run(brokers, pattern, DEADLINE)
     with tempfile.TemporaryFile("w+") as log:
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True) as java:

@@ -1,0 +1,24 @@
+"""Each test of an application runs twice: with default settings, and with authentication and SASL."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from reference import Kafka, Pubsub
+from target import Programs, Target, new_token
+
+
+@pytest.fixture(scope="session", params=["kafka"] if os.environ.get("AGAINST_KAFKA") else ["default", "sasl"])
+def target(request: pytest.FixtureRequest) -> Iterator[Target]:
+    with closing(Kafka() if request.param == "kafka" else Pubsub(auth="on" if request.param == "sasl" else "off")) as cluster:
+        yield Target(cluster, new_token(cluster) if request.param == "sasl" else "")
+
+
+@pytest.fixture
+def programs(tmp_path: Path) -> Iterator[Programs]:
+    with closing(Programs(tmp_path)) as started:
+        yield started
