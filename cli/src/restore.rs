@@ -17,12 +17,12 @@ use fill::Fill;
 use futures::StreamExt;
 use import::Import;
 use pubsub_client::Client;
-use pubsub_client::admin::Admin;
+use pubsub_client::admin::{Admin, Guard};
 use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::REPLICATION_FACTOR_MAX;
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicSettings};
+use pubsub_core::wire::admin::{CreateTopicRequest, TopicOptions, TopicSettings};
 use pubsub_core::wire::error::ErrorCode;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -356,8 +356,9 @@ async fn create(admin: &Admin, topic: &SavedTopic, rf: Option<u32>) -> Result<()
 async fn bound(admin: &Admin, topic: &SavedTopic) -> Result<(), Failure> {
     let change =
         TopicSettings { replication_factor: None, min_isr: None, ..TopicSettings::like(&topic.config) };
-    if change != TopicSettings::default() {
-        admin.alter_topic(&topic.name, &change).await?;
+    let options = TopicOptions::like(&topic.config);
+    if change != TopicSettings::default() || options != TopicOptions::default() {
+        admin.alter_topic_with_options(&topic.name, &change, &options, &Guard::default()).await?;
     }
     Ok(())
 }

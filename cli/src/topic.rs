@@ -3,19 +3,21 @@
 mod batch;
 mod elect;
 mod moves;
+mod options;
 
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list, or_dash, table};
 use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, HumanDuration};
+use options::OptionArgs;
 use pubsub_client::admin::Guard;
 use pubsub_core::amount;
 use pubsub_core::ids::{BrokerId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
-    CreateTopicRequest, PartitionDescription, TopicDescription, TopicList, TopicSettings,
+    CreateTopicRequest, PartitionDescription, TopicDescription, TopicList, TopicOptions, TopicSettings,
 };
 use serde_json::Value;
 use std::io::{BufRead, IsTerminal, Write};
@@ -135,6 +137,8 @@ pub(crate) struct CreateArgs {
     /// Elect an out-of-sync replica when no in-sync replica is available; this can lose acknowledged records
     #[arg(long)]
     unclean_election: bool,
+    #[command(flatten)]
+    options: OptionArgs,
     /// Set the topic's owner: the program that manages the topic, such as the Pubsub Kubernetes operator. Give a JSON object
     /// whose `uid` field identifies the owner
     #[arg(long, value_name = "JSON", value_parser = json)]
@@ -187,6 +191,8 @@ pub(crate) struct AlterArgs {
     /// Elect an out-of-sync replica when no in-sync replica is available; this can lose acknowledged records
     #[arg(long, value_name = "true|false")]
     unclean_election: Option<bool>,
+    #[command(flatten)]
+    options: OptionArgs,
     /// Set the topic's owner: the program that manages the topic, such as the Pubsub Kubernetes operator. Give a JSON object
     /// whose `uid` field identifies the owner. `null` removes the owner
     #[arg(long, value_name = "JSON", value_parser = json)]
@@ -313,7 +319,8 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
     let owner_id = args.owner_id.map(BrokerId);
     let request = CreateTopicRequest { owner_id, ..CreateTopicRequest::new(checked(&args.name)?, settings) };
     let guard = Guard { take_ownership: args.take_ownership, ..Guard::default() };
-    let created = args.connection.client(PATIENCE)?.admin().create_topic_as(&request, &guard).await?;
+    let admin = args.connection.client(PATIENCE)?.admin();
+    let created = admin.create_topic_with_options(&request, &args.options.options(), &guard).await?;
     args.output.print(&created, |created| {
         let done = if created.created { "created topic" } else { "found existing topic" };
         format!(
@@ -340,14 +347,16 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
         unclean_election: args.unclean_election,
         owner: args.owner.map(|owner| Some(owner).filter(|owner| !owner.is_null())),
     };
-    if change == TopicSettings::default() {
+    let options = args.options.options();
+    if change == TopicSettings::default() && options == TopicOptions::default() {
         return Err(
             Failure::usage("no setting to change was specified").hint("see `pubsub topic alter --help`")
         );
     }
     let client = args.connection.client(PATIENCE)?;
     let guard = Guard { owner_uid: args.owner_uid, take_ownership: args.take_ownership };
-    let altered = client.admin().alter_topic_with_warnings(&checked(&args.name)?, &change, &guard).await?;
+    let altered =
+        client.admin().alter_topic_with_options(&checked(&args.name)?, &change, &options, &guard).await?;
     altered.warnings.iter().for_each(|warning| crate::signals::say(&format!("[WARN] {warning}")));
     let topic = altered.topic;
     let waits = args.rf.is_some() && !args.no_wait;
@@ -416,7 +425,7 @@ fn describe(topic: &TopicDescription) -> String {
     }
     format!(
         "topic            {}\nid               {}\nreplicas         {}\nmin in-sync      {}\nretention        {}, {}\n\
-         compacted        {}\nmax record size  {}\ncompression      {}\nunclean leaders  {}\nowner            {}\n\n{rows}",
+         compacted        {}\nmax record size  {}\ncompression      {}\nunclean leaders  {}\nowner            {}\n{}\n{rows}",
         topic.name,
         topic.id,
         topic.replication_factor,
@@ -432,6 +441,7 @@ fn describe(topic: &TopicDescription) -> String {
         },
         if config.unclean_election { "yes, records may be lost" } else { "no" },
         or_dash(config.owner.as_ref()),
+        options::describe(config),
     )
 }
 

@@ -9,13 +9,13 @@ use pubsub_core::wire::admin::{
     AlterTopicRequest, BrokerDescription, BrokerList, ControllerDescription, CreateTopicRequest,
     CreateTopicsRequest, EventList, FoundAnewRequest, GroupDeleted, GroupDetail, GroupList, GroupReset,
     GroupStatus, Metadata, ReassignRequest, ResetGroupRequest, TopicAltered, TopicCreated, TopicDeleted,
-    TopicDescription, TopicList, TopicReplicas, TopicsCreated,
+    TopicDescription, TopicList, TopicOptions, TopicReplicas, TopicsCreated, WithOptions,
 };
 use pubsub_core::wire::client::{CommitRequest, Committed, FORWARDED_HEADER, Polled};
 use pubsub_core::wire::work::{GroupSettingsRequest, GroupWork, WorkSettings, WorkStatus};
 use reqwest::Method;
 use reqwest::header::HeaderValue;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -81,7 +81,21 @@ impl Admin {
         request: &CreateTopicRequest,
         guard: &Guard,
     ) -> Result<TopicCreated, CallError> {
-        let call = self.change(Method::POST, "/admin/topics").json(request);
+        self.create_topic_with_options(request, &TopicOptions::default(), guard).await
+    }
+
+    /// As [`Admin::create_topic_as`], with a partitioner or Kafka settings.
+    ///
+    /// # Errors
+    /// As [`Admin::create_topic_as`].
+    pub async fn create_topic_with_options(
+        &self,
+        request: &CreateTopicRequest,
+        options: &TopicOptions,
+        guard: &Guard,
+    ) -> Result<TopicCreated, CallError> {
+        let call =
+            self.change(Method::POST, "/admin/topics").json(&WithOptions::new(request, options.clone()));
         self.transport.json(call.query_opt("take_ownership", guard.take_ownership.then_some(true))).await
     }
 
@@ -129,7 +143,21 @@ impl Admin {
         request: &CreateTopicsRequest,
         guard: &Guard,
     ) -> Result<TopicsCreated, CallError> {
-        let call = self.change(Method::POST, "/admin/topics:batch").json(request);
+        let topics =
+            request.topics.iter().map(|topic| WithOptions::new(topic.clone(), TopicOptions::default()));
+        self.create_topics_with_options(&topics.collect::<Vec<_>>(), guard).await
+    }
+
+    /// As [`Admin::create_topics`], with partitioners or Kafka settings.
+    ///
+    /// # Errors
+    /// As [`Admin::create_topics`].
+    pub async fn create_topics_with_options(
+        &self,
+        topics: &[WithOptions<CreateTopicRequest>],
+        guard: &Guard,
+    ) -> Result<TopicsCreated, CallError> {
+        let call = self.change(Method::POST, "/admin/topics:batch").json(&json!({ "topics": topics }));
         self.transport.json(call.query_opt("take_ownership", guard.take_ownership.then_some(true))).await
     }
 
@@ -185,8 +213,22 @@ impl Admin {
         change: &AlterTopicRequest,
         guard: &Guard,
     ) -> Result<TopicAltered, CallError> {
-        let path = format!("/admin/topics/{}", segment(name));
-        self.transport.json(guard.on(self.change(Method::PATCH, path).json(change))).await
+        self.alter_topic_with_options(name, change, &TopicOptions::default(), guard).await
+    }
+
+    /// As [`Admin::alter_topic_with_warnings`], and also changes the partitioner or Kafka settings.
+    ///
+    /// # Errors
+    /// As [`Admin::alter_topic_as`].
+    pub async fn alter_topic_with_options(
+        &self,
+        name: &str,
+        change: &AlterTopicRequest,
+        options: &TopicOptions,
+        guard: &Guard,
+    ) -> Result<TopicAltered, CallError> {
+        let call = self.change(Method::PATCH, format!("/admin/topics/{}", segment(name)));
+        self.transport.json(guard.on(call.json(&WithOptions::new(change, options.clone())))).await
     }
 
     /// Moves partitions of a topic to other brokers. It is over once their `adding` and `removing` are empty.

@@ -14,6 +14,7 @@ use crate::transport::{Answer, CallError, Effect, Request, Transport, segment};
 use lanes::Lanes;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_core::partition::Acks;
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::client::{
     Delayed, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed, Published, PublishedMany,
 };
@@ -251,6 +252,7 @@ impl Producer {
         let path = format!("/admin/topics/{}", segment(&self.topic));
         let request = Request::get(path).deadline(self.left(begun));
         let topic: Partitions = self.transport.json(request).await.map_err(PublishError::No)?;
+        lanes.learn_partitioner(topic.config.partitioner);
         lanes.learn(Some(topic.partition_count));
         Ok(topic.partition_count)
     }
@@ -315,7 +317,13 @@ impl Producer {
             }
             Err(error) => {
                 let code = error.code();
-                if matches!(code, Some(ErrorCode::PartitionNotFound | ErrorCode::TopicNotFound)) {
+                // A topic whose partitioner was changed reports an invalid partition.
+                if matches!(
+                    code,
+                    Some(
+                        ErrorCode::PartitionNotFound | ErrorCode::TopicNotFound | ErrorCode::ValidationFailed
+                    )
+                ) {
                     lanes.learn(None);
                 }
                 let error = PublishError::from(error);
@@ -333,10 +341,13 @@ impl Producer {
     fn request(&self, partition: Option<u32>) -> Request {
         let again = self.config.retry_unknown || self.lanes.is_some();
         let effect = if again { Effect::Repeatable } else { Effect::Once };
+        let partitioner =
+            self.lanes.as_ref().map(|lanes| lanes.partitioner()).filter(|known| !known.is_default());
         Request::new(Method::POST, format!("/topics/{}/publish", segment(&self.topic)))
             .query("acks", acks_text(self.config.acks))
             .query("timeout_ms", self.config.commit_timeout.as_millis())
             .query_opt("partition", partition)
+            .query_opt("partitioner", partitioner.map(Partitioner::name))
             .query_opt("delay_ms", self.config.delay.map(|delay| delay.as_millis()))
             .effect(effect)
             .patience(self.config.commit_timeout + ANSWER_SLACK)
@@ -347,6 +358,14 @@ impl Producer {
 #[derive(serde::Deserialize)]
 struct Partitions {
     partition_count: u32,
+    #[serde(default)]
+    config: Partitioning,
+}
+
+#[derive(Default, serde::Deserialize)]
+struct Partitioning {
+    #[serde(default)]
+    partitioner: Partitioner,
 }
 
 fn acks_text(acks: Acks) -> &'static str {

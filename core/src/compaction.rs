@@ -7,6 +7,31 @@ use crate::record::{Batch, BatchError, Keyed, Thinned};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
+/// When compaction may and must remove records. Ages count from the time of the append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// How long a tombstone stays once no older record of its key is left: a reader that saw such a record must also see it.
+    pub tombstone_ms: i64,
+    /// Younger records are not removed, and do not replace older ones.
+    pub lag_min_ms: Option<i64>,
+    /// A log is compacted when a record of this age has not been through compaction, however little the log has grown.
+    pub lag_max_ms: Option<i64>,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self { tombstone_ms: 24 * 3_600_000, lag_min_ms: None, lag_max_ms: None }
+    }
+}
+
+impl Timing {
+    /// Returns how often a log must be checked because time alone can make it due; `None` without a lag.
+    pub fn check_every_ms(self) -> Option<i64> {
+        let shortest = self.lag_min_ms.into_iter().chain(self.lag_max_ms).min()?;
+        Some((shortest.min(self.tombstone_ms) / 10).min(60_000))
+    }
+}
+
 /// The newest record of each key, in a part of the log that was not compacted before.
 #[derive(Debug, Default)]
 pub struct Newest {

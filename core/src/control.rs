@@ -12,6 +12,7 @@ mod drain;
 mod elect;
 mod election;
 mod event;
+mod extras;
 #[cfg(test)]
 mod fixture;
 mod found_anew;
@@ -19,6 +20,7 @@ pub mod gossip;
 mod grants;
 mod handover;
 pub mod image;
+pub mod kafka_settings;
 pub mod leave;
 mod machine;
 mod moves;
@@ -38,8 +40,12 @@ mod voters;
 
 pub use catch_up::CatchUp;
 pub use event::{Event, IsrCause};
+pub use extras::Extras;
 pub use machine::Control;
+pub use moves::replicas_after_cancel;
+pub use policy::check;
 pub use risks::Risks;
+pub use topics::default_replication_factor;
 
 use crate::access::Grant;
 use crate::ids::{
@@ -55,6 +61,8 @@ use std::sync::Arc;
 
 /// Feature levels that this program reads and writes, oldest and newest.
 pub const VERSIONS: (u16, u16) = (1, 8);
+/// The feature level from which the image holds partitioners and Kafka settings.
+pub const EXTRAS_LEVEL: u16 = 8;
 /// The feature level from which on brokers keep the state of work queues, and delayed records.
 pub const QUEUES_LEVEL: u16 = 7;
 
@@ -320,6 +328,13 @@ pub enum Command {
         name: TopicName,
         /// Expected.
         owner_uid: String,
+        /// What is wanted.
+        wanted: Box<Command>,
+    },
+    /// Creates, alters or deletes a topic with extras.
+    WithExtras {
+        /// The extras.
+        extras: Extras,
         /// What is wanted.
         wanted: Box<Command>,
     },

@@ -8,6 +8,10 @@ pub const GROUP_NAME_BYTES_MAX: usize = 255;
 pub const INSTANCE_BYTES_MAX: usize = 64;
 /// Largest single record (key, headers and value together), bytes.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
+/// Largest `max.message.bytes`: Kafka's default. It counts a batch's framing, so no larger record than ours fits into it.
+pub const KAFKA_MESSAGE_BYTES_MAX: i64 = (1 << 20) + 12;
+/// Longest value of a Kafka topic setting, bytes: a list of throttled replicas, which every image holds.
+pub const KAFKA_SETTING_BYTES_MAX: usize = 32_000;
 /// Largest record batch as stored and replicated, bytes. One replication request always holds at least one.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Most records in one batch.

@@ -29,6 +29,7 @@ mod kafka;
 mod restore;
 mod sparse;
 mod split;
+pub mod timestamps;
 
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -277,6 +278,9 @@ impl Batch {
         bytes[16..20].copy_from_slice(&epoch.0.to_le_bytes());
         bytes[20..28].copy_from_slice(&timestamp_ms.to_le_bytes());
         bytes[28..36].copy_from_slice(&timestamp_ms.to_le_bytes());
+        if self.uses_append_time() {
+            kafka::timestamps::set_append_time(&mut bytes, timestamp_ms);
+        }
         Self { bytes: bytes.freeze() }
     }
 

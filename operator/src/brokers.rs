@@ -16,7 +16,7 @@ use pubsub_client::admin::Guard;
 use pubsub_client::transport::{CallError, Request};
 use pubsub_core::wire::admin::{
     AlterTopicRequest, CreateTopicRequest, GroupDetail, Metadata, TopicAltered, TopicCreated,
-    TopicDescription, TopicList,
+    TopicDescription, TopicList, TopicOptions,
 };
 use pubsub_core::wire::error::ErrorCode;
 use serde_json::Value;
@@ -104,8 +104,12 @@ impl Brokers {
     ///
     /// # Cancel safety
     /// Dropping the future leaves open whether the topic is made; asking again does no harm.
-    pub async fn create(&self, request: &CreateTopicRequest) -> Result<TopicCreated, CallError> {
-        self.client.admin().create_topic(request).await
+    pub async fn create(
+        &self,
+        request: &CreateTopicRequest,
+        options: &TopicOptions,
+    ) -> Result<TopicCreated, CallError> {
+        self.client.admin().create_topic_with_options(request, options, &Guard::default()).await
     }
 
     /// Changes a topic that nobody or `owner_uid` owns; with `take_ownership`, whoever owns it.
@@ -119,11 +123,12 @@ impl Brokers {
         &self,
         topic: &str,
         change: &AlterTopicRequest,
+        options: &TopicOptions,
         owner_uid: &str,
         take_ownership: bool,
     ) -> Result<TopicAltered, CallError> {
         let guard = Guard { owner_uid: (!take_ownership).then(|| owner_uid.to_owned()), take_ownership };
-        self.client.admin().alter_topic_with_warnings(topic, change, &guard).await
+        self.client.admin().alter_topic_with_options(topic, change, options, &guard).await
     }
 
     /// Deletes a topic that `owner_uid` owns; returns whether it was there.
@@ -170,7 +175,7 @@ impl Brokers {
         owner: Option<Value>,
     ) -> Result<(), CallError> {
         let change = AlterTopicRequest { owner: Some(owner), ..AlterTopicRequest::default() };
-        self.alter(topic, &change, owner_uid, false).await.map(drop)
+        self.alter(topic, &change, &TopicOptions::default(), owner_uid, false).await.map(drop)
     }
 
     /// Returns the owner that each topic has, as the brokers keep it.

@@ -112,6 +112,10 @@ pub struct TopicSpec {
     /// Compression that brokers apply to uncompressed record batches. Producers can compress batches regardless of this setting.
     #[serde(default)]
     pub compression: Compression,
+    /// How a record's key selects its partition. Murmur2 agrees with Kafka's Java client. If omitted, a new topic uses Crc32c and an existing topic keeps its partitioner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "partitioner_schema")]
+    pub partitioner: Option<Partitioner>,
     /// Whether records must be encrypted at rest. Inherit accepts the brokers' configuration. Required cannot be changed later.
     #[serde(default)]
     pub encryption: Encryption,
@@ -178,6 +182,15 @@ pub enum Compression {
     Lz4,
     /// Zstandard, which compresses better.
     Zstd,
+}
+
+/// How a record's key selects its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Partitioner {
+    /// The brokers' default.
+    Crc32c,
+    /// As in Kafka's Java client.
+    Murmur2,
 }
 
 /// Whether records must be encrypted at rest.
@@ -329,6 +342,10 @@ fn topic_name_schema(_: &mut SchemaGenerator) -> Schema {
 
 fn namespace_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string", "maxLength": 63, "pattern": "^[a-z0-9]([a-z0-9-]*[a-z0-9])?$"})
+}
+
+fn partitioner_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "string", "enum": ["Crc32c", "Murmur2"]})
 }
 
 fn replicas_schema(_: &mut SchemaGenerator) -> Schema {

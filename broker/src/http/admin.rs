@@ -19,11 +19,12 @@ use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use axum::Json;
 use axum::extract::{FromRequest, Request, State};
 use axum::response::{IntoResponse, Response};
+use pubsub_core::control::Extras;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{At, BrokerId, TopicName};
 use pubsub_core::limits::{PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::peer::{Applied, Change, TopicChange};
-use pubsub_core::wire::admin::{AlterTopicRequest, TopicAltered, TopicDescription};
+use pubsub_core::wire::admin::{AlterTopicRequest, TopicAltered, TopicDescription, WithOptions};
 use pubsub_core::wire::client::METADATA_HEADER;
 use pubsub_core::wire::error::Problem;
 use std::sync::Arc;
@@ -82,7 +83,17 @@ impl Admin {
         name: &TopicName,
         change: TopicChange,
     ) -> ServiceResult<(At, TopicDescription)> {
-        let (applied, image) = self.change_topic(name, change).await?;
+        self.described_with(name, change, Extras::default()).await
+    }
+
+    async fn described_with(
+        &self,
+        name: &TopicName,
+        change: TopicChange,
+        extras: Extras,
+    ) -> ServiceResult<(At, TopicDescription)> {
+        let change = Change::topic(name.clone(), self.owner_uid.clone(), change).with(extras);
+        let (applied, image) = self.change(change).await?;
         let entry = image.topics.get(&applied.topic).ok_or_else(|| topic_not_found(name.as_str()))?;
         Ok((applied.at, crate::service::describe::describe(&self.app, &image, applied.topic, entry)))
     }
@@ -112,11 +123,12 @@ pub(crate) async fn alter(
     whole: Whole,
 ) -> ServiceResult<Response> {
     let (admin, take_ownership) = Admin::with(app, whole, |query| query.flag("take_ownership"))?;
-    let settings: AlterTopicRequest = admin.whole.json()?;
+    let WithOptions::<AlterTopicRequest> { request: settings, options, .. } = admin.whole.json()?;
     let name = changeable(name, "path")?;
     // Not the image of the last attempt: an earlier one may have made the change.
     let before = admin.app.topic(&admin.whole.cx, name.as_str()).await.ok().map(|topic| topic.entry);
-    let (at, topic) = admin.described(&name, TopicChange::Alter { settings, take_ownership }).await?;
+    let change = TopicChange::Alter { settings, take_ownership };
+    let (at, topic) = admin.described_with(&name, change, options.into()).await?;
     Ok(answer(at, TopicAltered::new(before.as_deref(), topic)))
 }
 

@@ -6,11 +6,13 @@ pub(crate) mod parameters;
 use super::serve::App;
 use axum::response::{Html, IntoResponse, Response};
 use http::{HeaderValue, Method, header};
+use pubsub_core::wire::admin::TopicOptions;
 use pubsub_core::wire::client::{PublishedBatch, PublishedMany};
 use pubsub_core::wire::error::ErrorCode;
 use serde_json::Value;
 use std::sync::LazyLock;
-use utoipa::OpenApi;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{OpenApi, PartialSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 #[derive(OpenApi)]
@@ -34,8 +36,21 @@ pub(super) fn all_routes() -> OpenApiRouter<App> {
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     let mut document = Api::openapi().merge_from(all_routes().into_openapi());
     answers::complete(&mut document);
+    add_topic_options(&mut document);
     document.to_pretty_json().expect("a document of strings and numbers")
 });
+
+/// The options are members of the bodies that create and change topics, although Rust has them in a type of their own.
+fn add_topic_options(document: &mut utoipa::openapi::OpenApi) {
+    let RefOr::T(Schema::Object(options)) = TopicOptions::schema() else { return };
+    for (name, schema) in document.components.iter_mut().flat_map(|components| &mut components.schemas) {
+        if let ("CreateTopicRequest" | "AlterTopicRequest", RefOr::T(Schema::Object(body))) =
+            (name.as_str(), schema)
+        {
+            body.properties.extend(options.properties.clone());
+        }
+    }
+}
 
 /// What one operation takes.
 #[derive(Debug)]

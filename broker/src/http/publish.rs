@@ -7,6 +7,7 @@ mod delayed;
 
 pub(crate) mod json;
 mod kafka;
+mod keys;
 mod lines;
 mod options;
 
@@ -27,9 +28,10 @@ use options::{PublishOptions, wanted};
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PRODUCER_BATCHES_MAX};
 use pubsub_core::partition::Appended;
 use pubsub_core::record::{Batch, BatchBuilder, COMPACTION_LEVEL, COMPRESSION_LEVEL, Producer};
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::client::{
     Delayed, EXPECTED_OFFSET_HEADER, LEADER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER, Placed,
-    Published, PublishedBatch, PublishedMany, partition_of_key,
+    Published, PublishedBatch, PublishedMany,
 };
 use pubsub_core::wire::error::{ErrorCode, Problem};
 use std::collections::BTreeMap;
@@ -43,6 +45,8 @@ use tokio::time::Instant;
             (default), the `leader`, or `none`"),
         ("partition" = Option<u32>, Query, minimum = 0, description = "Target partition; default: by the key's hash, or round-robin \
             without a key"),
+        ("partitioner" = Option<String>, Query, description = "The partitioner with which the client chose `partition`: \
+            `crc32c` or `murmur2`. If it is the topic's, the broker does not check that the keys belong to that partition"),
         ("delay_ms" = Option<u64>, Query, minimum = 0, maximum = 2592000000_u64, description = "Delay before the records can be read, in milliseconds, up to 30 days; 0 publishes immediately"),
         ("timeout_ms" = Option<u64>, Query, minimum = 1, maximum = 60000, description = "Timeout in milliseconds; default 10000"),
         ("Pubsub-Expected-Offset" = Option<u64>, Header, description = "The offset that you expect the \
@@ -85,7 +89,7 @@ pub(crate) async fn publish(
     Segments(name): Segments<String>,
     call: Call,
 ) -> ServiceResult<Response> {
-    let wanted = wanted(&call)?;
+    let mut wanted = wanted(&call)?;
     let producer = producer(&call.headers)?;
     let forwarded = call.cx.is_forwarded();
     let bytes = call.body().await?;
@@ -107,6 +111,7 @@ pub(crate) async fn publish(
     if let Some(most) = topic.entry.config.max_record_bytes {
         body.check_sizes(&topic.name, most)?;
     }
+    wanted.partition = keys::checked_partition(&topic, &wanted, &body)?;
     let at = Publish { app: &app, topic: &topic, wanted, deadline, producer, cx: &bytes.cx };
     at.allow_kafka_form(&body).await?;
     if let Some(delay_ms) = wanted.delay_ms {
@@ -140,10 +145,10 @@ struct Share {
 }
 
 /// Chooses a record's partition: the given one, the key's, or the one whose turn it is.
-fn choose(given: Option<u32>, key: Option<&[u8]>, partitions: u32, turn: u32) -> u32 {
+fn choose(given: Option<u32>, key: Option<&[u8]>, (by, partitions): (Partitioner, u32), turn: u32) -> u32 {
     match (given, key) {
         (Some(partition), _) => partition,
-        (None, Some(key)) => partition_of_key(key, partitions),
+        (None, Some(key)) => by.partition(key, partitions),
         (None, None) => turn % partitions.max(1),
     }
 }
@@ -376,7 +381,12 @@ impl Publish<'_> {
     }
 
     fn choose(&self, key: Option<&[u8]>, turn: u32) -> u32 {
-        choose(self.wanted.partition, key, self.topic.partitions(), turn)
+        choose(
+            self.wanted.partition,
+            key,
+            (self.topic.entry.config.partitioner, self.topic.partitions()),
+            turn,
+        )
     }
 
     async fn append(&self, partition: u32, batch: Batch) -> ServiceResult<Appended> {
@@ -400,8 +410,9 @@ mod tests {
 
     #[test]
     fn a_given_partition_wins_over_the_key_and_the_key_over_turns() {
-        assert_eq!(choose(Some(5), Some(b"123456789"), 8, 1), 5);
-        assert_eq!(choose(None, Some(b"123456789"), 8, 1), 4);
-        assert_eq!([6, 7, 8, 9].map(|turn| choose(None, None, 8, turn)), [6, 7, 0, 1]);
+        let among = (Partitioner::Crc32c, 8);
+        assert_eq!(choose(Some(5), Some(b"123456789"), among, 1), 5);
+        assert_eq!(choose(None, Some(b"123456789"), among, 1), 4);
+        assert_eq!([6, 7, 8, 9].map(|turn| choose(None, None, among, turn)), [6, 7, 0, 1]);
     }
 }

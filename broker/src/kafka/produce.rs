@@ -7,7 +7,7 @@ use crate::service::publish::Appending;
 use crate::service::topics::Topic;
 use futures::FutureExt;
 use futures::future::join_all;
-use pubsub_core::ids::TopicPartition;
+use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::kafka::answers::{self, Produced};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Code, requests};
@@ -39,11 +39,18 @@ impl Producing {
     }
 }
 
+/// A batch that waits for its acknowledgement.
+struct Pending {
+    append: Appending,
+    uses_append_time: bool,
+    log_start: Option<Offset>,
+}
+
 /// A batch on its way, or why it was refused.
-type Way = Result<Appending, Produced>;
+type Way = Result<Pending, Produced>;
 
 fn refused(code: Code, why: impl Into<String>) -> Produced {
-    Produced { code, why: Some(why.into()), base_offset: None }
+    Produced { code, why: Some(why.into()), ..Produced::default() }
 }
 
 fn unknown(name: &str, index: i32) -> Produced {
@@ -90,7 +97,8 @@ impl Conversation {
         Ok(async move {
             let mut all = Vec::with_capacity(ways.len());
             for (name, begun) in ways {
-                let outcomes = begun.into_iter().map(async |(index, way)| (index, outcome(way).await));
+                let outcomes =
+                    begun.into_iter().map(|(index, way)| outcome(way).map(move |done| (index, done)));
                 all.push((name, join_all(outcomes).await));
             }
             if acks == Some(Acks::None) {
@@ -126,7 +134,9 @@ impl Conversation {
         let forward = self.kafka.outside.is_some();
         let begun = service.begin_append(&self.cx, to, batch, acks, timeout, forward).await;
         let append = begun.map_err(|error| failed(&error))?;
-        Ok(if forward { self.append_in_line(place, producer, append) } else { append })
+        let append = if forward { self.append_in_line(place, producer, append) } else { append };
+        let uses_append_time = topic.entry.config.uses_append_time();
+        Ok(Pending { append, uses_append_time, log_start: service.log_start_here(place) })
     }
 
     async fn checked(
@@ -152,8 +162,28 @@ impl Conversation {
                 _ => self.producing.too_large.remove(&place),
             };
         }
-        batch
+        let batch = batch?;
+        check_timestamps(topic, &batch)?;
+        Ok(batch)
     }
+}
+
+fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
+    let Some(allowed) = topic.entry.config.allowed_timestamps(crate::clock::trusted_ms) else {
+        return Ok(());
+    };
+    let outside = batch
+        .timestamp_outside(&allowed)
+        .map_err(|error| refused(Code::CorruptMessage, error.to_string()))?;
+    let Some(timestamp_ms) = outside else { return Ok(()) };
+    let why = format!(
+        "a record has the timestamp {timestamp_ms}; topic {} now accepts {} to {} (message.timestamp.before.max.ms and \
+         message.timestamp.after.max.ms)",
+        topic.name,
+        allowed.start(),
+        allowed.end()
+    );
+    Err(refused(Code::InvalidTimestamp, why))
 }
 
 impl Kafka {
@@ -196,14 +226,17 @@ impl Kafka {
 }
 
 async fn outcome(way: Way) -> Produced {
-    let pending = match way {
+    let Pending { append, uses_append_time, log_start } = match way {
         Err(produced) => return produced,
         Ok(pending) => pending,
     };
-    match pending.await {
-        Ok(Appended { base_offset, .. }) => {
-            Produced { code: Code::None, why: None, base_offset: Some(base_offset) }
-        }
+    match append.await {
+        Ok(Appended { base_offset, timestamp_ms, .. }) => Produced {
+            base_offset: Some(base_offset),
+            append_time_ms: uses_append_time.then_some(timestamp_ms),
+            log_start,
+            ..Produced::default()
+        },
         Err(error) => refused(code_of(&error), error.to_string()),
     }
 }

@@ -1,112 +1,28 @@
-//! Topics and groups for Kafka's tools.
+//! CreateTopics and DeleteTopics, and the requests that read and change settings.
 
-use super::{Begun, Conversation, deferred, now, topic_code};
+use super::{Begun, Conversation, deferred, now};
 use crate::service::Service;
+use crate::service::admin::creation;
 use crate::service::context::Context;
 use crate::service::error::ServiceError;
-
-use pubsub_core::control::image::TopicConfig;
-use pubsub_core::ids::TopicName;
-use pubsub_core::kafka::admin::{self, Changed, NewTopic, OF_TOPIC, Settings};
+use pubsub_core::control::Extras;
+use pubsub_core::control::image::TopicEntry;
+use pubsub_core::control::kafka_settings::Edit;
+use pubsub_core::ids::{TopicId, TopicName};
+use pubsub_core::kafka::admin::configs::{
+    self, Config, OF_BROKER, OF_TOPIC, OfResource, Refused, WITHOUT_SETTINGS,
+};
+use pubsub_core::kafka::admin::{self, REPEATED, TopicRef};
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::{Api, Code, HeadError};
-use pubsub_core::limits::{PUBLISH_TIMEOUT_MS_DEFAULT, RECORD_BYTES_MAX};
-use pubsub_core::peer::{Applied, Change, TopicChange};
-use pubsub_core::wire::error::ErrorCode;
-use serde_json::{Map, Value};
-
+use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
+use pubsub_core::peer::{Change, TopicChange};
+use pubsub_core::wire::admin::{CreateTopicRequest, TopicSettings};
+use pubsub_core::wire::error::{Detail, ErrorCode};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// Settings by Kafka's names, and by ours.
-const SETTINGS: [(&str, &str); 4] = [
-    ("retention.ms", "retention_ms"),
-    ("retention.bytes", "retention_bytes"),
-    ("min.insync.replicas", "min_isr"),
-    ("max.message.bytes", "max_record_bytes"),
-];
-
-const REPEATED: &str = "the request names this topic more than once";
-const NO_VALIDATE_ONLY: &str = "validate_only is not supported";
-
-/// Returns the request that makes a topic.
-///
-/// # Errors
-/// What can't be had here.
-fn wanted(asked: &NewTopic<'_>) -> Result<Value, (Code, String)> {
-    if asked.repeated {
-        return Err((Code::InvalidRequest, REPEATED.to_owned()));
-    }
-    if asked.placed {
-        return Err((
-            Code::InvalidReplicaAssignment,
-            "replica assignments are not supported: specify a replication factor".to_owned(),
-        ));
-    }
-    let mut body = Map::from_iter([("name".to_owned(), asked.name.into())]);
-    if asked.partitions > 0 {
-        body.insert("partitions".to_owned(), asked.partitions.into());
-    }
-    if asked.replication_factor > 0 {
-        body.insert("rf".to_owned(), asked.replication_factor.into());
-    }
-    for (name, value) in &asked.settings {
-        let value = value.unwrap_or_default();
-        let ours = SETTINGS.iter().find(|(theirs, _)| theirs == name);
-        match (ours, value.parse::<i64>()) {
-            // Without end is the default.
-            (Some(_), Ok(-1)) => {}
-            (Some((_, ours)), Ok(number)) => drop(body.insert((*ours).to_owned(), number.into())),
-            _ if *name == "cleanup.policy"
-                && ["delete", "compact", "compact,delete", "delete,compact"].contains(&value) =>
-            {
-                body.insert("compact".to_owned(), (value != "delete").into());
-            }
-            _ if (*name, value) == ("compression.type", "producer") => {}
-            _ if *name == "compression.type" => drop(body.insert("compression".to_owned(), value.into())),
-            _ => return Err((Code::InvalidConfig, format!("{name}={value} is not supported"))),
-        }
-    }
-    // Kafka deletes nothing by age or size then.
-    if asked.settings.contains(&("cleanup.policy", Some("compact"))) {
-        body.retain(|name, _| !name.starts_with("retention_"));
-    }
-    Ok(Value::Object(body))
-}
-
-fn refused(name: String, error: &ServiceError) -> Changed {
-    let code = match (error.code(), error.0.status) {
-        (ErrorCode::TopicExists, _) => Code::TopicAlreadyExists,
-        (ErrorCode::TopicNotFound, _) => Code::UnknownTopicOrPartition,
-        (_, 401 | 403) => Code::TopicAuthorizationFailed,
-        (_, 503 | 504) => Code::RequestTimedOut,
-        _ => Code::InvalidRequest,
-    };
-    (name, code, Some(error.0.detail.to_string()))
-}
-
-fn deadline() -> Instant {
-    Instant::now() + Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT)
-}
-
-fn settings(config: &TopicConfig) -> Vec<(&'static str, String, bool)> {
-    let number = |name, value: Option<u64>, default: &str| {
-        (name, value.map_or_else(|| default.to_owned(), |value| value.to_string()), value.is_none())
-    };
-    let deletes = config.retention_ms.is_some() || config.retention_bytes.is_some();
-    let cleanup = match (config.compact, deletes) {
-        (false, _) => "delete",
-        (true, false) => "compact",
-        (true, true) => "compact,delete",
-    };
-    vec![
-        number("retention.ms", config.retention_ms, "-1"),
-        number("retention.bytes", config.retention_bytes, "-1"),
-        number("max.message.bytes", config.max_record_bytes, &RECORD_BYTES_MAX.to_string()),
-        ("min.insync.replicas", config.min_isr.to_string(), false),
-        ("cleanup.policy", cleanup.to_owned(), !config.compact),
-    ]
-}
 
 impl Conversation {
     /// Begins one of this module's requests.
@@ -115,85 +31,211 @@ impl Conversation {
             Api::CreateTopics => self.create_topics(request, to, v),
             Api::DeleteTopics => self.delete_topics(request, to, v),
             Api::DescribeConfigs => self.describe_configs(request, to, v),
+            Api::AlterConfigs => self.alter_configs(request, to, false),
+            Api::IncrementalAlterConfigs => self.alter_configs(request, to, true),
             _ => Err(HeadError::Unknown { api: api as i16, version: v }.into()),
         }
     }
 
-    pub(super) fn create_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        let (topics, only_try) = admin::create_topics(request)?;
-        let topics: Vec<_> = topics.iter().map(|asked| (asked.name.to_owned(), wanted(asked))).collect();
+    fn create_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let (topics, validate_only) = admin::create_topics(request)?;
+        let names = topics.iter().map(|topic| topic.name.to_owned());
+        let topics: Vec<_> = names.zip(admin::creations(&topics)).collect();
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let mut all = Vec::with_capacity(topics.len());
             for (name, wanted) in topics {
-                let changed = match wanted {
-                    Err((code, why)) => (name, code, Some(why)),
-                    Ok(_) if only_try => (name, Code::InvalidRequest, Some(NO_VALIDATE_ONLY.to_owned())),
-                    Ok(body) => create(&service, &cx, name, body).await,
-                };
-                let made = service.topic_to_describe(&cx, &changed.0);
-                all.push((changed, made.map(|topic| topic.id.0).unwrap_or_default()));
+                let result = async { create(&service, &cx, wanted?, validate_only).await };
+                all.push((name, result.await));
+                tokio::task::yield_now().await;
             }
             admin::created(&mut to, v, &all);
             to
         }))
     }
 
-    pub(super) fn delete_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        let names = admin::delete_topics(request)?;
-        let names: Vec<_> = names.into_iter().map(|(name, repeated)| (name.to_owned(), repeated)).collect();
+    fn delete_topics(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let topics = admin::delete_topics(request, v)?;
         let (service, cx) = self.caller();
         Ok(deferred(async move {
-            let mut all = Vec::with_capacity(names.len());
-            for (name, repeated) in names {
-                all.push(if repeated {
-                    (name, Code::InvalidRequest, Some(REPEATED.to_owned()))
+            let mut all = Vec::with_capacity(topics.len());
+            for (mut topic, repeated) in topics {
+                let result = if repeated {
+                    Err((Code::InvalidRequest, REPEATED.to_owned()))
                 } else {
-                    delete(&service, &cx, name).await
-                });
+                    delete(&service, &cx, &mut topic).await
+                };
+                all.push((topic, result));
             }
             admin::deleted(&mut to, v, &all);
             to
         }))
     }
 
-    pub(super) fn describe_configs(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
-        let all: Vec<_> = admin::describe_configs(request)?.into_iter().map(|of| self.settings(of)).collect();
-        Ok(now(to, |to| admin::configs(to, v, &all)))
+    fn describe_configs(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+        let (resources, with_synonyms) = configs::describe_configs(request)?;
+        let all = resources.into_iter().map(|((kind, name), wanted)| {
+            let wanted = BTreeSet::from_iter(wanted);
+            let is_wanted = |config: &Config| wanted.is_empty() || wanted.contains(config.name);
+            let result = self.configs(kind, name).map(|all| all.into_iter().filter(is_wanted).collect());
+            OfResource { kind, name: name.to_owned(), result }
+        });
+        let all: Vec<_> = all.collect();
+        Ok(now(to, |to| configs::configs(to, v, &all, with_synonyms)))
     }
 
-    fn settings(&self, (kind, name): (i8, &str)) -> Settings {
-        let refused = |code| Settings { kind, name: name.to_owned(), code, all: Vec::new() };
-        if kind != OF_TOPIC {
-            // Brokers have none that could be told in Kafka's words.
-            return refused(Code::None);
+    fn configs(&self, kind: i8, name: &str) -> Result<Vec<Config>, Refused> {
+        let service = &self.kafka.service;
+        let own_id = self.kafka.outside.as_ref().map_or(service.id.0.cast_signed(), |node| node.id);
+        match kind {
+            OF_TOPIC => {
+                TopicName::try_from(name).map_err(|invalid| (Code::InvalidTopic, invalid.to_string()))?;
+                let topic = service.topic_to_describe(&self.cx, name).map_err(|error| refused(&error))?;
+                Ok(Config::of_topic(&topic.entry.config))
+            }
+            OF_BROKER if name == own_id.to_string() => Ok(Config::of_broker(
+                own_id,
+                service.default_replication_factor(),
+                self.kafka.auto_creates_topics,
+            )),
+            // The empty name stands for what was set at run time for all brokers.
+            OF_BROKER if name.is_empty() => Ok(Vec::new()),
+            OF_BROKER => Err((Code::InvalidRequest, format!("broker {own_id} describes only itself"))),
+            _ if WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
+            _ => Err((Code::InvalidRequest, format!("resource type {kind} is unknown"))),
         }
-        match self.kafka.service.topic_to_describe(&self.cx, name) {
-            Ok(topic) => Settings { all: settings(&topic.entry.config), ..refused(Code::None) },
-            Err(error) => refused(topic_code(&error)),
-        }
+    }
+
+    fn alter_configs(&self, request: &mut Reader<'_>, mut to: Writer, incremental: bool) -> Begun {
+        let (resources, validate_only) = configs::alter_configs(request, incremental)?;
+        let (service, cx) = self.caller();
+        Ok(deferred(async move {
+            let mut all = Vec::with_capacity(resources.len());
+            for OfResource { kind, name, result } in resources {
+                let result =
+                    async { alter(&service, &cx, (kind, &name), result?, validate_only).await }.await;
+                all.push(OfResource { kind, name, result });
+                tokio::task::yield_now().await;
+            }
+            configs::altered(&mut to, &all);
+            to
+        }))
     }
 }
 
-async fn create(service: &Service, cx: &Context, name: String, body: Value) -> Changed {
-    let request = match serde_json::from_value(body) {
-        Ok(request) => request,
-        Err(error) => return (name, Code::InvalidRequest, Some(error.to_string())),
+async fn create(
+    service: &Service,
+    cx: &Context,
+    (request, extras): (CreateTopicRequest, Extras),
+    validate_only: bool,
+) -> Result<(Option<TopicId>, Arc<TopicEntry>), Refused> {
+    let name = request.name.clone();
+    let change =
+        creation(request, None, false, "body").map_err(|error| (Code::InvalidTopic, message(&error)))?;
+    let (is_assigned, change) = (!extras.replicas.is_empty(), change.with(extras));
+    let exists = || service.topic_to_describe(cx, &name).is_ok();
+    let created = if validate_only {
+        service
+            .check_change(cx, &change)
+            .await
+            .map(|topic| topic.filter(|_| !exists()).map(|topic| (None, topic)))
+    } else {
+        service.change(cx, change, deadline()).await.map(|(applied, image)| {
+            let topic = image.topics.get(&applied.topic).filter(|_| applied.created);
+            topic.map(|topic| (Some(applied.topic), Arc::clone(topic)))
+        })
     };
-    match service.create_topic(cx, request, deadline()).await {
-        Ok(Applied { created: true, .. }) => (name, Code::None, None),
-        Ok(_) => (name, Code::TopicAlreadyExists, Some("the topic exists".to_owned())),
-        Err(error) => refused(name, &error),
+    let already = || (Code::TopicAlreadyExists, format!("topic {name} already exists"));
+    let created = created.map_err(|error| match error.code() {
+        ErrorCode::TopicExists => already(),
+        ErrorCode::ValidationFailed if exists() => already(),
+        ErrorCode::UnknownBroker | ErrorCode::Conflict if is_assigned => {
+            (Code::InvalidReplicaAssignment, message(&error))
+        }
+        _ => refused(&error),
+    });
+    created?.ok_or_else(already)
+}
+
+/// Deletes a topic. If it is given by id, fills in its name.
+async fn delete(service: &Service, cx: &Context, topic: &mut TopicRef) -> Result<(), Refused> {
+    if topic.name.is_some() == topic.id.is_some() {
+        return Err((Code::InvalidRequest, "specify either the topic's name or its id".to_owned()));
+    }
+    let unknown = if topic.id.is_some() { Code::UnknownTopicId } else { Code::UnknownTopicOrPartition };
+    let refused = |error: ServiceError| match error.code() {
+        ErrorCode::TopicNotFound => (unknown, message(&error)),
+        _ => refused(&error),
+    };
+    if let Some(id) = topic.id {
+        // The error's own text would reveal the name.
+        let found = service
+            .topic_to_describe_by_id(cx, id)
+            .map_err(|error| (refused(error).0, format!("cannot delete the topic with id {id}")));
+        topic.name = Some(found?.name.to_string());
+    }
+    let name = changeable(topic.name.as_deref().unwrap_or_default())?;
+    let change = Change::topic(name, None, TopicChange::Delete { if_empty: false });
+    let change = change.with(Extras { only_id: topic.id, ..Extras::default() });
+    service.change(cx, change, deadline()).await.map(drop).map_err(refused)
+}
+
+async fn alter(
+    service: &Service,
+    cx: &Context,
+    (kind, name): (i8, &str),
+    extras: Extras,
+    validate_only: bool,
+) -> Result<(), Refused> {
+    if kind != OF_TOPIC {
+        // kafka-reassign-partitions removes the brokers' throttles after every move, whether or not there are any.
+        let changes_nothing = kind == OF_BROKER && extras.edits.values().all(|edit| *edit == Edit::Delete);
+        let why = "only the settings of topics can be changed through Kafka's protocol";
+        return if changes_nothing { Ok(()) } else { Err((Code::InvalidRequest, why.to_owned())) };
+    }
+    let change = TopicChange::Alter { settings: TopicSettings::default(), take_ownership: false };
+    let change = Change::topic(changeable(name)?, None, change).with(extras);
+    let done = if validate_only {
+        service.check_change(cx, &change).await.map(drop)
+    } else {
+        service.change(cx, change, deadline()).await.map(drop)
+    };
+    done.map_err(|error| refused(&error))
+}
+
+/// Kafka clients do not see internal topics.
+fn changeable(name: &str) -> Result<TopicName, Refused> {
+    let valid = TopicName::try_from(name).ok().filter(|name| !name.is_internal());
+    valid.ok_or_else(|| (Code::UnknownTopicOrPartition, "there is no such topic".to_owned()))
+}
+
+fn refused(error: &ServiceError) -> Refused {
+    let code = match (error.code(), error.0.status) {
+        // The usual text advises an HTTP request.
+        (ErrorCode::TopicNotFound, _) => {
+            return (Code::UnknownTopicOrPartition, "there is no such topic".to_owned());
+        }
+        (ErrorCode::TooFewBrokers, _) => Code::InvalidReplicationFactor,
+        // Everything but the settings was checked before.
+        (ErrorCode::ValidationFailed, _) => Code::InvalidConfig,
+        (ErrorCode::Conflict, _) => Code::PolicyViolation,
+        (_, 401 | 403) => Code::TopicAuthorizationFailed,
+        (_, 500..) => Code::RequestTimedOut,
+        _ => Code::InvalidRequest,
+    };
+    (code, message(error))
+}
+
+/// Returns an error's text without its place in an HTTP request.
+fn message(error: &ServiceError) -> String {
+    match &error.0.detail {
+        Detail::Fields(fields) => {
+            fields.iter().map(|field| field.msg.as_str()).collect::<Vec<_>>().join("; ")
+        }
+        detail => detail.to_string(),
     }
 }
 
-async fn delete(service: &Service, cx: &Context, name: String) -> Changed {
-    let change = match TopicName::try_from(name.as_str()) {
-        Ok(valid) => Change::topic(valid, None, TopicChange::Delete { if_empty: false }),
-        Err(invalid) => return (name, Code::UnknownTopicOrPartition, Some(invalid.to_string())),
-    };
-    match service.change(cx, change, deadline()).await {
-        Ok(_) => (name, Code::None, None),
-        Err(error) => refused(name, &error),
-    }
+fn deadline() -> Instant {
+    Instant::now() + Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT)
 }

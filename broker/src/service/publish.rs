@@ -80,6 +80,7 @@ impl Append<'_> {
         let how =
             self.topic.entry.config.compression.filter(|_| batch.bytes().len() >= COMPRESSED_HERE_BYTES);
         let batch = how.and_then(|how| batch.compressed(how)).unwrap_or(batch);
+        let batch = with_timestamp_type(self.topic, batch);
         let started = Instant::now();
         let mut perhaps = false;
         loop {
@@ -170,6 +171,10 @@ impl Append<'_> {
     }
 }
 
+fn with_timestamp_type(topic: &Topic, batch: Batch) -> Batch {
+    if topic.entry.config.uses_append_time() { batch.with_append_time() } else { batch }
+}
+
 /// Says that a topic is no more: what a publish may have stored in it went with it.
 fn gone(image: &Image, name: &TopicName) -> ServiceError {
     if image.topic_by_name(name).is_none() {
@@ -251,6 +256,7 @@ impl Service {
         forward: bool,
     ) -> ServiceResult<Appending> {
         cx.may_publish(topic.name.as_str())?;
+        let batch = with_timestamp_type(topic, batch);
         if !forward {
             return Ok(self.broker.begin_append(at, batch, acks, OnlyIf::default(), timeout).await.boxed());
         }

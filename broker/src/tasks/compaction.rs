@@ -6,7 +6,7 @@
 use crate::cluster::broker::Broker;
 use crate::store::{Change, Clean, Settling, Store, StoreError};
 
-use pubsub_core::compaction::{Compaction, Fate, Newest};
+use pubsub_core::compaction::{Compaction, Fate, Newest, Timing};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::COMPACTION_KEYS_MAX;
@@ -21,9 +21,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_FACTOR: u32 = 20;
 /// Bytes of a log that are gone through in one go; publishers' writes get in between.
 const STEP_BYTES: usize = 1 << 20;
-/// How long a deletion stays once no older record of its key is left: whoever reads the log, or copies it, meanwhile has read an
-/// older one, and must learn that it is deleted.
-const DELETIONS_STAY_MS: i64 = 24 * 3_600_000;
 
 /// Compacts logs until cancelled.
 ///
@@ -35,26 +32,26 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
             let logs = compacted(&broker);
-            due.retain(|partition, _| logs.contains(partition));
+            due.retain(|partition, (timing, _)| logs.get(partition) == Some(timing));
             paused.retain(|_, until| Instant::now() < *until);
             if logs.is_empty() || !broker.reaches(COMPACTION_LEVEL) {
                 continue;
             }
-            for partition in logs {
+            for (partition, timing) in logs {
                 let Some(view) = broker.online_view(partition) else { continue };
                 let now = Now {
                     ms: crate::clock::deletion_ms(),
                     is_in_sync: broker.image().is_some_and(|image| is_in_sync(&image, partition)),
+                    timing,
                 };
-                let known = due.get(&partition).copied().unwrap_or(Due { end: 0, settled_ms: i64::MAX });
-                if !known.is_now(&view, now) || paused.contains_key(&partition) {
+                let is_due = |(_, next): &(Timing, Next)| next.is_now(view.high_watermark, now);
+                if !due.get(&partition).is_none_or(is_due) || paused.contains_key(&partition) {
                     continue;
                 }
                 let began = Instant::now();
                 match compact(&broker.inner.store, partition, &view, now, COMPACTION_KEYS_MAX).await {
                     Ok(Some(clean)) => {
-                        let next = Due::after(&clean);
-                        due.insert(partition, Due { end: next.end.max(view.high_watermark + 1), ..next });
+                        due.insert(partition, (timing, Next::after(&clean, view.high_watermark, now)));
                     }
                     failed => {
                         tracing::debug!(%partition, error = failed.err().map(tracing::field::display), "a log could not be compacted");
@@ -69,11 +66,16 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
 }
 
 /// Returns the partitions of compacted topics. The groups' own topic is kept short in another way.
-fn compacted(broker: &Broker) -> BTreeSet<TopicPartition> {
-    let Some(image) = broker.image() else { return BTreeSet::new() };
+fn compacted(broker: &Broker) -> BTreeMap<TopicPartition, Timing> {
+    let Some(image) = broker.image() else { return BTreeMap::new() };
     let topics = image.topics.iter().filter(|(_, topic)| topic.config.compact && !topic.name.is_internal());
-    let partitions = topics.flat_map(|(id, topic)| (0..).zip(&topic.partitions).map(|(no, _)| (*id, no)));
-    partitions.map(|(topic, partition)| TopicPartition { topic, partition }).collect()
+    let partitions = topics.flat_map(|(id, topic)| {
+        let timing = topic.config.compaction_timing();
+        (0..)
+            .zip(&topic.partitions)
+            .map(move |(partition, _)| (TopicPartition { topic: *id, partition }, timing))
+    });
+    partitions.collect()
 }
 
 /// Returns whether all replicas of a partition have its committed records.
@@ -83,13 +85,43 @@ fn is_in_sync(image: &Image, partition: TopicPartition) -> bool {
         .is_some_and(|entry| entry.replicas.iter().all(|replica| entry.isr.contains(replica)))
 }
 
-/// What decides whether tombstones may go.
+/// What decides whether records and tombstones may go.
 #[derive(Clone, Copy)]
 struct Now {
     /// `None` while the clock is not trusted.
     ms: Option<i64>,
     /// A replica that never gets a tombstone would keep the key's old record.
     is_in_sync: bool,
+    timing: Timing,
+}
+
+/// When a log's state is read from the store again.
+#[derive(Clone, Copy)]
+enum Next {
+    /// When it is due.
+    Due(Due),
+    /// At this time, ms since 1970: with a lag, that depends on the ages of its records.
+    At(i64),
+}
+
+impl Next {
+    fn after(clean: &Clean, high_watermark: Offset, now: Now) -> Self {
+        let due = Due::after(clean, now.timing);
+        match now.ms.zip(now.timing.check_every_ms()) {
+            Some((now, every)) => Self::At(now.saturating_add(every)),
+            None if now.timing.lag_min_ms.is_some() => Self::At(0),
+            None => Self::Due(Due { end: due.end.max(high_watermark + 1), ..due }),
+        }
+    }
+
+    fn is_now(self, high_watermark: Offset, now: Now) -> bool {
+        match self {
+            Self::Due(due) => {
+                due.is_now(high_watermark, now) || (now.ms.is_some() && now.timing.lag_max_ms.is_some())
+            }
+            Self::At(at) => now.ms.is_none_or(|now| now >= at),
+        }
+    }
 }
 
 /// When it is worth while to go through a log again.
@@ -102,8 +134,8 @@ struct Due {
 }
 
 impl Due {
-    fn after(clean: &Clean) -> Self {
-        let settled = |settling: Settling| settling.since_ms.saturating_add(DELETIONS_STAY_MS);
+    fn after(clean: &Clean, timing: Timing) -> Self {
+        let settled = |settling: Settling| settling.since_ms.saturating_add(timing.tombstone_ms);
         Self {
             end: clean.end + clean.records.max(1) + 1,
             settled_ms: clean.settling.map_or(i64::MAX, settled),
@@ -114,8 +146,8 @@ impl Due {
         now.is_in_sync && now.ms.is_some_and(|now| now >= self.settled_ms)
     }
 
-    fn is_now(self, view: &ReplicaView, now: Now) -> bool {
-        view.high_watermark >= self.end || self.is_settled(now)
+    fn is_now(self, end: Offset, now: Now) -> bool {
+        end >= self.end || self.is_settled(now)
     }
 }
 
@@ -133,24 +165,61 @@ async fn compact(
     else {
         return Ok(Some(clean));
     };
-    if !Due::after(&clean).is_now(view, now) {
+    let dirty = clean.end.clamp(view.log_start, view.high_watermark)..view.high_watermark;
+    let end = match (now.timing.lag_min_ms, now.ms) {
+        (None, _) => dirty.end,
+        (Some(lag), Some(ms)) => first_after(store, partition, dirty.clone(), ms.saturating_sub(lag)).await?,
+        (Some(_), None) => return Ok(Some(clean)),
+    };
+    if !Due::after(&clean, now.timing).is_now(end, now) && !is_overdue(store, partition, dirty, now).await? {
         return Ok(Some(clean));
     }
     // The newest batch stays, so that whoever reads over a gap finds a record behind it.
     let newest = store.read(partition, last, view.high_watermark, 1).await?;
     let limit = newest.first().map_or(0, Batch::base_offset);
     loop {
-        let fresh = clean.end.max(view.log_start)..view.high_watermark;
+        let fresh = clean.end.max(view.log_start)..end;
         let (newest, learned) = learn(store, partition, fresh.clone(), keys_max).await?;
         let range = view.log_start..learned.min(limit);
         let Some(cleaner) = round(store, partition, range, (newest, &remembered), clean, now).await? else {
             return Ok(None);
         };
         clean = cleaner;
-        if learned >= view.high_watermark || clean.end <= fresh.start {
+        if learned >= end || clean.end <= fresh.start {
             return Ok(Some(clean));
         }
     }
+}
+
+/// Returns where the batches of a range begin that were appended after a time, or the range's end.
+async fn first_after(
+    store: &Store,
+    partition: TopicPartition,
+    mut range: std::ops::Range<Offset>,
+    ms: i64,
+) -> Result<Offset, StoreError> {
+    while !range.is_empty() {
+        let middle = range.start.midpoint(range.end);
+        match store.read(partition, middle, range.end, 1).await?.first() {
+            Some(batch) if batch.max_timestamp_ms() <= ms => range.start = batch.end_offset().max(middle + 1),
+            Some(batch) => range.end = batch.base_offset().min(middle),
+            None => range.end = middle,
+        }
+    }
+    Ok(range.start)
+}
+
+/// Returns whether the oldest batch that has not been through compaction is past the maximum lag. The newest batch always stays.
+async fn is_overdue(
+    store: &Store,
+    partition: TopicPartition,
+    dirty: std::ops::Range<Offset>,
+    now: Now,
+) -> Result<bool, StoreError> {
+    let Some((ms, lag)) = now.ms.zip(now.timing.lag_max_ms) else { return Ok(false) };
+    let oldest = store.read(partition, dirty.start, dirty.end, 1).await?;
+    let is_old = |batch: &Batch| batch.max_timestamp_ms() <= ms.saturating_sub(lag);
+    Ok(oldest.first().is_some_and(|batch| batch.end_offset() < dirty.end && is_old(batch)))
 }
 
 /// Removes the records of a range that have a newer one. Returns as [`compact`].
@@ -163,7 +232,7 @@ async fn round(
     now: Now,
 ) -> Result<Option<Clean>, StoreError> {
     let clean_end = range.end;
-    let settled = clean.settling.filter(|_| Due::after(&clean).is_settled(now));
+    let settled = clean.settling.filter(|_| Due::after(&clean, now.timing).is_settled(now));
     let mut way = Compaction::new(newest, settled.map_or(0, |settling| settling.end));
     let mut at = range.start;
     while at < clean_end {
@@ -259,13 +328,19 @@ mod tests {
 
     const LOG: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xa)), partition: 0 };
 
+    const DELETIONS_STAY_MS: i64 = 24 * 3_600_000;
+
+    fn at_time(ms: Option<i64>) -> Now {
+        Now { ms, is_in_sync: true, timing: Timing::default() }
+    }
+
     async fn round(
         store: &Store,
         at: TopicPartition,
         view: &ReplicaView,
         ms: Option<i64>,
     ) -> Result<Clean, StoreError> {
-        Ok(compact(store, at, view, Now { ms, is_in_sync: true }, COMPACTION_KEYS_MAX).await?.unwrap())
+        Ok(compact(store, at, view, at_time(ms), COMPACTION_KEYS_MAX).await?.unwrap())
     }
 
     fn opened(dir: &Path) -> Opened {
@@ -276,6 +351,10 @@ mod tests {
 
     /// One batch a record: its key, and its value unless it deletes.
     async fn publish(store: &Store, base: Offset, records: &[(&str, Option<&str>)]) {
+        publish_at(store, base, 1_000, records).await;
+    }
+
+    async fn publish_at(store: &Store, base: Offset, ms: i64, records: &[(&str, Option<&str>)]) {
         let one = |(offset, (key, value)): (Offset, &(&str, Option<&str>))| {
             let mut builder = BatchBuilder::new();
             let kind = value.map_or(ValueKind::None, |_| ValueKind::Json);
@@ -283,7 +362,7 @@ mod tests {
             if *key == "idempotent" {
                 builder.producer(Producer { id: Uuid::from_u128(9), epoch: 0, first_sequence: 0 });
             }
-            builder.build(offset, LeaderEpoch(1), 1_000).unwrap()
+            builder.build(offset, LeaderEpoch(1), ms).unwrap()
         };
         let end = base + u64::try_from(records.len()).unwrap();
         write(store, 0, end, (base..).zip(records).map(one).collect()).await;
@@ -313,6 +392,7 @@ mod tests {
             role: Role::Follower,
             leader_epoch: LeaderEpoch(1),
             log_start,
+            low_watermark: log_start,
             high_watermark,
             acked_end: high_watermark,
             log_end: high_watermark,
@@ -374,11 +454,43 @@ mod tests {
         let twice: Vec<_> =
             keys.iter().chain(&keys).map(|key| (key.as_str(), Some(value.as_str()))).collect();
         publish(&store, 0, &twice).await;
-        let clean =
-            compact(&store, LOG, &view(0, 50), Now { ms: Some(5), is_in_sync: true }, 5).await.unwrap();
+        let clean = compact(&store, LOG, &view(0, 50), at_time(Some(5)), 5).await.unwrap();
         assert_eq!(clean.unwrap().end, 49);
         let offsets: Vec<_> = records(&store, 0).await.into_iter().map(|(offset, _)| offset).collect();
         assert_eq!(offsets, (25..50).collect::<Vec<_>>());
+        store.close(Duration::from_secs(20)).await.unwrap();
+    }
+
+    async fn offsets_after(store: &Store, end: Offset, ms: Option<i64>, timing: Timing) -> Vec<Offset> {
+        compact(store, LOG, &view(0, end), Now { timing, ..at_time(ms) }, COMPACTION_KEYS_MAX).await.unwrap();
+        records(store, 0).await.into_iter().map(|(offset, _)| offset).collect()
+    }
+
+    #[tokio::test]
+    async fn records_within_the_minimum_lag_stay_and_replace_nothing() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let Opened { store, .. } = opened(dir.path());
+        publish_at(&store, 0, 1_000, &[("a", Some("1")); 3]).await;
+        publish_at(&store, 3, 2_000, &[("a", Some("2")); 3]).await;
+        let timing = Timing { lag_min_ms: Some(500), ..Timing::default() };
+        for ms in [None, Some(1_499)] {
+            assert_eq!(offsets_after(&store, 6, ms, timing).await, [0, 1, 2, 3, 4, 5]);
+        }
+        assert_eq!(offsets_after(&store, 6, Some(2_499), timing).await, [2, 3, 4, 5]);
+        assert_eq!(offsets_after(&store, 6, Some(2_500), timing).await, [5]);
+        store.close(Duration::from_secs(20)).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn the_maximum_lag_compacts_a_log_that_has_hardly_grown() {
+        let dir = tempfile::TempDir::new().unwrap();
+        let Opened { store, .. } = opened(dir.path());
+        publish(&store, 0, &["a", "b", "c", "d"].map(|key| (key, Some("1")))).await;
+        let timing = Timing { lag_max_ms: Some(500), ..Timing::default() };
+        offsets_after(&store, 4, Some(1_000), timing).await;
+        publish(&store, 4, &[("a", Some("2"))]).await;
+        assert_eq!(offsets_after(&store, 5, Some(1_499), timing).await, [0, 1, 2, 3, 4]);
+        assert_eq!(offsets_after(&store, 5, Some(1_500), timing).await, [1, 2, 3, 4]);
         store.close(Duration::from_secs(20)).await.unwrap();
     }
 
@@ -390,7 +502,7 @@ mod tests {
         round(&store, LOG, &view(0, 3), Some(0)).await.unwrap();
         publish(&store, 3, &[("b", Some("3")), ("b", Some("4"))]).await;
         for (is_in_sync, left) in [(false, &[1, 4][..]), (true, &[4])] {
-            let now = Now { ms: Some(9 * DELETIONS_STAY_MS), is_in_sync };
+            let now = Now { is_in_sync, ..at_time(Some(9 * DELETIONS_STAY_MS)) };
             compact(&store, LOG, &view(0, 5), now, COMPACTION_KEYS_MAX).await.unwrap();
             let offsets: Vec<_> = records(&store, 0).await.into_iter().map(|(offset, _)| offset).collect();
             assert_eq!(offsets, left);

@@ -125,6 +125,12 @@ spec:
                 maximum: 9.0
                 minimum: 1.0
                 type: integer
+              partitioner:
+                description: How a record's key selects its partition. Murmur2 agrees with Kafka's Java client. If omitted, a new topic uses Crc32c and an existing topic keeps its partitioner.
+                enum:
+                - Crc32c
+                - Murmur2
+                type: string
               partitions:
                 default: 1
                 description: Number of partitions. It can be increased, but not decreased.

@@ -11,7 +11,7 @@ use clap::Args;
 use declared::declared;
 use encoding_rs::UTF_8;
 use pubsub_client::admin::Guard;
-use pubsub_core::wire::admin::{CreateTopicsRequest, TopicResult, TopicsCreated};
+use pubsub_core::wire::admin::{TopicResult, TopicsCreated};
 use std::io::Read;
 use std::path::PathBuf;
 
@@ -59,9 +59,13 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
             list(&declared.left_out)
         ));
     }
-    let wanted = CreateTopicsRequest { topics: declared.topics };
     let guard = Guard { take_ownership: args.take_ownership, ..Guard::default() };
-    let created = args.connection.client(PATIENCE)?.admin().create_topics(&wanted, &guard).await?;
+    let created = args
+        .connection
+        .client(PATIENCE)?
+        .admin()
+        .create_topics_with_options(&declared.topics, &guard)
+        .await?;
     args.output.print(&created, shown);
     let refused = created.results.iter().filter(|result| result.problem.is_some()).count();
     if refused == 0 { Ok(()) } else { Err(Failure::local(format!("{refused} topic(s) were not created"))) }

@@ -4,7 +4,7 @@
 //! never comes, the lane begins anew with a higher epoch, which also fences what may still be under way.
 
 use pubsub_core::record::Producer as Sequence;
-use pubsub_core::wire::client::partition_of_key;
+use pubsub_core::wire::admin::Partitioner;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -71,6 +71,7 @@ pub(super) struct Lanes {
     by_partition: Mutex<BTreeMap<u32, Arc<tokio::sync::Mutex<Lane>>>>,
     /// How many partitions the topic has, and since when that is trusted; `None` until it was asked for.
     partitions: Mutex<Option<(u32, Instant)>>,
+    partitioner: Mutex<Partitioner>,
     turn: AtomicU32,
 }
 
@@ -80,6 +81,7 @@ impl Lanes {
             id: Uuid::new_v4(),
             by_partition: Mutex::default(),
             partitions: Mutex::default(),
+            partitioner: Mutex::default(),
             turn: AtomicU32::new(rand::random()),
         }
     }
@@ -115,10 +117,19 @@ impl Lanes {
             partitions.map(|partitions| (partitions, Instant::now()));
     }
 
+    /// Returns the topic's partitioner, as far as it is known.
+    pub(super) fn partitioner(&self) -> Partitioner {
+        *self.partitioner.lock().expect("no code panics while it holds the partitioner")
+    }
+
+    pub(super) fn learn_partitioner(&self, partitioner: Partitioner) {
+        *self.partitioner.lock().expect("no code panics while it holds the partitioner") = partitioner;
+    }
+
     /// Chooses one of `partitions`: by key, or the one whose turn it is.
     pub(super) fn choose(&self, key: Option<&[u8]>, partitions: u32) -> u32 {
         match key {
-            Some(key) => partition_of_key(key, partitions),
+            Some(key) => self.partitioner().partition(key, partitions),
             None => self.turn.fetch_add(1, Ordering::Relaxed) % partitions.max(1),
         }
     }

@@ -16,6 +16,8 @@ import { FLAG, checked, refuseUnknown, segment } from './options.js';
  * @property {number | null} [max_record_bytes]
  * @property {"lz4" | "zstd" | null} [compression]
  * @property {boolean} [unclean_election]
+ * @property {"crc32c" | "murmur2"} [partitioner]
+ * @property {Record<string, string | null>} [kafka_settings]
  * @property {unknown} [owner]
  */
 
@@ -34,7 +36,7 @@ import { FLAG, checked, refuseUnknown, segment } from './options.js';
 const GROUP_SETTINGS = ['max_attempts', 'ack_wait_ms', 'dead_letter_topic', 'ordered', 'filter', 'from'];
 const SETTINGS = [
   ...['partitions', 'replication_factor', 'min_isr', 'retention_ms', 'retention_bytes', 'compact', 'max_record_bytes'],
-  ...['compression', 'unclean_election', 'owner'],
+  ...['compression', 'unclean_election', 'partitioner', 'kafka_settings', 'owner'],
 ];
 /** A broker is to give up so much earlier than this client: it can say whether anything was done. */
 const ANSWER_SLACK_MS = 1_000;

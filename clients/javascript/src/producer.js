@@ -45,6 +45,8 @@ const EPOCH_MAX = 2 ** 16 - 1;
 const COUNT_EVERY_MS = 60_000;
 /** The broker has seen the sequence. Reusing it could get other records acknowledged as duplicates, without being stored. */
 const SEQUENCE_CONFLICTS = ['DUPLICATE_SEQUENCE', 'PRODUCER_FENCED'];
+/** Errors after which the topic is looked up again. One whose partitioner was changed reports an invalid partition. */
+const STALE_METADATA = ['TOPIC_NOT_FOUND', 'PARTITION_NOT_FOUND', 'VALIDATION_FAILED'];
 
 /** One partition as an idempotent producer sees it. One request is under way there at a time. */
 class Lane {
@@ -110,6 +112,8 @@ export class Producer {
   /** @type {Map<number, Lane>} */
   #lanes = new Map();
   #partitions = 0;
+  /** The topic's partitioner, unless it is the default. @type {'murmur2' | undefined} */
+  #partitioner;
   #countedAt = 0;
   /** A look-up under way; what is published meanwhile waits for it. @type {Promise<void> | undefined} */
   #counting;
@@ -259,7 +263,7 @@ export class Producer {
   async #place(record, keyless, until) {
     if (this.#options.partition !== undefined || !this.#idempotent) return this.#options.partition;
     if (record.key == null) return keyless ?? this.#nextTurn(until);
-    return partitionOfKey(record.key, await this.#count(until));
+    return partitionOfKey(record.key, await this.#count(until), this.#partitioner);
   }
 
   /** @param {number} until */
@@ -286,6 +290,7 @@ export class Producer {
       const deadlineMs = until - performance.now();
       const topic = await this.#transport.json({ method: 'GET', path, deadlineMs });
       this.#partitions = Math.max(1, Number(topic.partition_count));
+      this.#partitioner = topic.config?.partitioner;
     } catch (error) {
       // An older number most likely still holds.
       if (this.#partitions === 0) throw error;
@@ -305,7 +310,7 @@ export class Producer {
     const request = {
       method: 'POST',
       path: `/topics/${encodeURIComponent(this.#topic)}/publish`,
-      query: { acks, timeout_ms: commitTimeoutMs, partition, delay_ms: this.#delayMs },
+      query: { acks, timeout_ms: commitTimeoutMs, partition, partitioner: this.#partitioner, delay_ms: this.#delayMs },
       body,
       once: !this.#idempotent,
       patienceMs: commitTimeoutMs + ANSWER_SLACK_MS,
@@ -322,7 +327,7 @@ export class Producer {
         lane.stored(count);
         return reply;
       } catch (error) {
-        if (error instanceof Refused && ['TOPIC_NOT_FOUND', 'PARTITION_NOT_FOUND'].includes(error.code)) this.#partitions = 0;
+        if (error instanceof Refused && STALE_METADATA.includes(error.code)) this.#partitions = 0;
         // What no broker took in time may have been refused for a gap in the sequence, which would stay.
         if (error instanceof Refused && !SEQUENCE_CONFLICTS.includes(error.code)) lane.refused();
         throw error;

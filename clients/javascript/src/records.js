@@ -138,13 +138,36 @@ export function crc32c(bytes) {
 }
 
 /**
- * Returns the partition of a key, as brokers and all clients choose it: CRC-32C, mixed as in MurmurHash3.
+ * Returns the 32-bit MurmurHash2 of some bytes, with Kafka's seed.
+ * @param {Uint8Array} bytes
+ */
+function murmur2(bytes) {
+  const factor = 0x5bd1e995;
+  const whole = bytes.length & ~3;
+  /** @param {number} at */
+  const wordAt = (at) => bytes.subarray(at, at + 4).reduceRight((word, byte) => (word << 8) | byte, 0);
+  let hash = 0x9747b28c ^ bytes.length;
+  for (let at = 0; at < whole; at += 4) {
+    const word = Math.imul(wordAt(at), factor);
+    hash = Math.imul(hash, factor) ^ Math.imul(word ^ (word >>> 24), factor);
+  }
+  if (whole < bytes.length) hash = Math.imul(hash ^ wordAt(whole), factor);
+  hash = Math.imul(hash ^ (hash >>> 13), factor);
+  return hash ^ (hash >>> 15);
+}
+
+/**
+ * Returns the partition of a key, as brokers and all clients choose it.
  * @param {Key} key
  * @param {number} partitions
+ * @param {'crc32c' | 'murmur2'} [partitioner] The topic's: CRC-32C mixed as in MurmurHash3, or the hash of Kafka's Java client.
  * @returns {number}
  */
-export function partitionOfKey(key, partitions) {
-  let mixed = crc32c(key instanceof Uint8Array ? key : new TextEncoder().encode(key));
+export function partitionOfKey(key, partitions, partitioner = 'crc32c') {
+  const bytes = key instanceof Uint8Array ? key : new TextEncoder().encode(key);
+  if (partitioner === 'murmur2') return (murmur2(bytes) & 0x7fffffff) % Math.max(partitions, 1);
+  if (partitioner !== 'crc32c') throw new TypeError(`partitioner is ${partitioner}: this client knows crc32c and murmur2`);
+  let mixed = crc32c(bytes);
   mixed = Math.imul(mixed ^ (mixed >>> 16), 0x85ebca6b) >>> 0;
   mixed = Math.imul(mixed ^ (mixed >>> 13), 0xc2b2ae35) >>> 0;
   return ((mixed ^ (mixed >>> 16)) >>> 0) % Math.max(partitions, 1);

@@ -30,6 +30,9 @@ test('keys have the partition that brokers give them', () => {
   assert.equal(partitionOfKey('123456789', 2 ** 32 - 1), 0xac7081cc);
   assert.equal(partitionOfKey('123456789', 8), 4);
   assert.equal(partitionOfKey('anything', 1), 0);
+  // As in Kafka's Java client.
+  const hashes = ['', '21', 'abc', 'foobar', 'a-little-bit-long-string'].map((key) => partitionOfKey(key, 2 ** 31, 'murmur2'));
+  assert.deepEqual(hashes, [275646681, 1173551340, 479470107, 1357151166, 1161502112]);
 });
 
 test('addresses are taken as people write them', () => {

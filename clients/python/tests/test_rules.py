@@ -32,6 +32,12 @@ def test_keys_have_the_partition_that_brokers_give_them() -> None:
     assert partition_of_key("anything", 1) == 0
 
 
+def test_murmur2_gives_the_partitions_of_the_java_client() -> None:
+    keys = ["", "21", "abc", "foobar", "a-little-bit-long-string"]
+    hashes = [275646681, 1173551340, 479470107, 1357151166, 1161502112]
+    assert [partition_of_key(key, 2**31, "murmur2") for key in keys] == hashes
+
+
 def test_addresses_are_taken_as_people_write_them() -> None:
     assert base_url("http://127.0.0.1:8081/") == "http://127.0.0.1:8081"
     assert base_url("broker-0.pubsub:8081") == "http://broker-0.pubsub:8081"

@@ -239,6 +239,8 @@ pub(super) fn changed_settings(old: &TopicConfig, new: &TopicConfig) -> Vec<Stri
         ("max_record_bytes", old.max_record_bytes != new.max_record_bytes),
         ("compression", old.compression != new.compression),
         ("unclean_election", old.unclean_election != new.unclean_election),
+        ("partitioner", old.partitioner != new.partitioner),
+        ("kafka_settings", old.kafka_settings != new.kafka_settings),
         ("owner", old.owner != new.owner),
     ];
     named.into_iter().filter(|(_, differs)| *differs).map(|(name, _)| name.to_owned()).collect()

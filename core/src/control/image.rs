@@ -17,6 +17,7 @@ use crate::ids::{
     TopicName, TopicPartition, Voter,
 };
 use crate::record::Compression;
+use crate::wire::admin::Partitioner;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -123,6 +124,12 @@ pub struct TopicConfig {
     /// Opaque JSON kept for whoever manages the topic (the operator's owner reference).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<serde_json::Value>,
+    /// How a key selects its partition.
+    #[serde(default, skip_serializing_if = "Partitioner::is_default")]
+    pub partitioner: Partitioner,
+    /// What the other fields do not hold; see [`super::kafka_settings`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka_settings: BTreeMap<String, String>,
 }
 
 impl TopicConfig {
@@ -138,6 +145,8 @@ impl TopicConfig {
             compression: None,
             unclean_election: false,
             owner: None,
+            partitioner: Partitioner::default(),
+            kafka_settings: BTreeMap::new(),
         }
     }
 }
@@ -563,6 +572,8 @@ mod tests {
             "max_record_bytes",
             "compression",
             "unclean_election",
+            "partitioner",
+            "kafka_settings",
             "owner",
             "sealed",
             "draining",

@@ -19,6 +19,11 @@ pub(super) fn target(entry: &PartitionEntry) -> Vec<BrokerId> {
     entry.replicas.iter().copied().filter(|id| !entry.removing.contains(id)).collect()
 }
 
+/// Returns the replicas that a partition would keep if its move were cancelled.
+pub fn replicas_after_cancel(config: &TopicConfig, entry: &PartitionEntry) -> Vec<BrokerId> {
+    target(&cancelled(config, entry))
+}
+
 /// Returns the entry with another target. Its present move, if there is one, is given up: replicas that were being added
 /// for it and are not in sync are dropped at once, since nothing depends on them.
 pub(super) fn retarget(entry: &PartitionEntry, wanted: &[BrokerId]) -> PartitionEntry {
@@ -141,7 +146,7 @@ fn check_target(
     Ok(())
 }
 
-fn takes_none(image: &Image, broker: BrokerId) -> Refusal {
+pub(super) fn takes_none(image: &Image, broker: BrokerId) -> Refusal {
     let emptied = image.brokers.get(&broker).is_some_and(|entry| entry.draining);
     let way = if emptied { "cancel its drain or choose another broker" } else { "wait until it is active" };
     conflict(format!("broker {broker} cannot accept replicas now; {way}"))

@@ -1,12 +1,13 @@
 //! Where replicas go, and the internal topics that grow with the cluster.
 
-use super::change::{changed, size};
+use super::change::{changed, conflict, size};
 use super::image::{Image, Op, PartitionEntry, TopicConfig, TopicEntry};
+use super::moves::takes_none;
 use super::{QUEUES_LEVEL, Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
 use crate::limits::{GROUP_PARTITIONS, GROUPS_TOPIC, LATER_PARTITIONS, LATER_TOPIC, min_isr_default};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Replicas of an internal topic once as many brokers are there.
@@ -112,16 +113,58 @@ impl Load {
         while let (true, Some(id)) = (replicas.len() < count, self.best(index, &self.away, &replicas)) {
             replicas.push(id);
         }
-        PartitionEntry {
-            leader: chosen.first().copied(),
-            isr: chosen,
-            replicas,
-            adding: Vec::new(),
-            removing: Vec::new(),
-            leader_epoch: LeaderEpoch(1),
-            former_min_isr: None,
-            part_epoch: PartEpoch(1),
+        new_partition(replicas, chosen)
+    }
+
+    /// Places new partitions on the brokers that a request names. As in [`Load::place`], those that are away are not in sync.
+    pub(super) fn assign(
+        &mut self,
+        image: &Image,
+        config: &TopicConfig,
+        count: u32,
+        assigned: &[Vec<BrokerId>],
+    ) -> Result<Vec<PartitionEntry>, Refusal> {
+        if assigned.len() != size(count) {
+            return Err(conflict(format!(
+                "{count} partitions are new, but {} have assigned replicas",
+                assigned.len()
+            )));
         }
+        let (factor, min_isr) = (config.replication_factor, config.min_isr);
+        let place = |replicas: &Vec<BrokerId>| {
+            if replicas.len() != size(factor)
+                || replicas.iter().collect::<BTreeSet<_>>().len() < replicas.len()
+            {
+                return Err(conflict(format!("each partition needs {factor} different brokers")));
+            }
+            for id in replicas {
+                if image.brokers.get(id).ok_or(Refusal::BrokerNotFound { broker: *id })?.draining {
+                    return Err(takes_none(image, *id));
+                }
+            }
+            let isr: Vec<_> = replicas.iter().copied().filter(|id| image.is_active(*id)).collect();
+            if isr.len() < size(min_isr) {
+                return Err(conflict(format!(
+                    "each partition needs {min_isr} brokers that are alive (min_isr)"
+                )));
+            }
+            isr.iter().for_each(|id| self.carry(*id, *id == isr[0]));
+            Ok(new_partition(replicas.clone(), isr))
+        };
+        assigned.iter().map(place).collect()
+    }
+}
+
+fn new_partition(replicas: Vec<BrokerId>, isr: Vec<BrokerId>) -> PartitionEntry {
+    PartitionEntry {
+        leader: isr.first().copied(),
+        isr,
+        replicas,
+        adding: Vec::new(),
+        removing: Vec::new(),
+        leader_epoch: LeaderEpoch(1),
+        former_min_isr: None,
+        part_epoch: PartEpoch(1),
     }
 }
 

@@ -5,13 +5,14 @@
 //! leave fewer than `min_isr` complete replicas on record.
 
 use super::change::{Change, candidate, changed, lead, size};
-use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry};
+use super::image::{BrokerEntry, BrokerState, Image, Op, PartitionEntry, TopicEntry};
 use super::placement::{Load, internal_topics};
-use super::{Command, Refusal, drain, elect, grants, moves, topics};
+use super::{Command, Extras, Refusal, drain, elect, grants, moves, topics};
 use crate::ids::{BrokerEpoch, BrokerId, PartEpoch};
 use crate::rules::{Rules, Weakening};
 use crate::wire::internal::{AlterIsr, Registration};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Returns what an admin request comes to. `load` is what brokers carry on this image, if that was counted already; it is
 /// kept up to date where that is cheap, so that a thousand new topics don't count all partitions a thousand times.
@@ -20,19 +21,26 @@ pub(crate) fn command_after(
     command: &Command,
     load: &mut Option<Load>,
 ) -> Result<Change, Refusal> {
+    let (command, extras) = match command {
+        Command::WithExtras { extras, wanted } => (&**wanted, extras),
+        plain => (plain, &Extras::default()),
+    };
     if !matches!(command, Command::CreateTopic { .. }) {
         *load = None;
     }
     match command {
         Command::CreateTopic { name, id, settings, leader, take_ownership } => {
-            let new = topics::NewTopic { name, id: *id, settings, leader: *leader };
+            let new = topics::NewTopic { name, id: *id, settings, extras, leader: *leader };
             topics::create(image, new, *take_ownership, load)
         }
         Command::DeleteTopic { name, owner_uid, empty } => {
+            if extras.only_id.is_some_and(|id| !image.topics.contains_key(&id)) {
+                return Err(Refusal::TopicNotFound { name: name.clone() });
+            }
             topics::delete(image, name, owner_uid.as_deref(), empty.as_deref())
         }
         Command::AlterTopic { name, change, owner_uid, take_ownership } => {
-            topics::alter(image, name, change, owner_uid.as_deref(), *take_ownership)
+            topics::alter(image, name, (change, extras), owner_uid.as_deref(), *take_ownership)
         }
         Command::AddReplica { name, broker } => moves::add_replica(image, name, *broker),
         Command::RemoveReplica { name, broker } => moves::remove_replica(image, name, *broker),
@@ -49,7 +57,21 @@ pub(crate) fn command_after(
             topics::check_owner(image, name, owner_uid)?;
             command_after(image, wanted, load)
         }
+        Command::WithExtras { .. } => command_after(image, command, load),
     }
+}
+
+/// Returns the topic as a command would leave it, if there is one then. Nothing is changed.
+///
+/// # Errors
+/// Why a controller with this image would refuse the command.
+pub fn check(image: &Image, command: &Command) -> Result<Option<Arc<TopicEntry>>, Refusal> {
+    let Change { topic, ops } = command_after(image, command, &mut None)?;
+    let mut after = image.clone();
+    for op in &ops {
+        after.assign(op).expect("an operation made from this image fits it");
+    }
+    Ok(after.topics.get(&topic).cloned())
 }
 
 /// Returns the operations that take everything from brokers that are silent or leaving: one commit moves it all.

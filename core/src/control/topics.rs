@@ -3,12 +3,12 @@
 //! A topic may have an owner: opaque JSON of whoever manages it. Its member `uid` decides between two that want the same
 //! topic. All checks are made on the image that the change is committed to, so that nothing comes in between.
 
-use super::Refusal;
 use super::change::{Change, conflict, invalid, not_internal, ours, size};
 use super::event::changed_settings;
 use super::image::{Image, Op, TopicConfig, TopicEntry};
 use super::moves;
 use super::placement::Load;
+use super::{Extras, Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
 use crate::limits::{
     METADATA_BYTES_MAX, OWNER_BYTES_MAX, OWNER_DEPTH_MAX, PARTITIONS_MAX, RECORD_BYTES_MAX,
@@ -27,6 +27,7 @@ pub(super) struct NewTopic<'a> {
     pub(super) name: &'a TopicName,
     pub(super) id: TopicId,
     pub(super) settings: &'a TopicSettings,
+    pub(super) extras: &'a Extras,
     pub(super) leader: Option<BrokerId>,
 }
 
@@ -38,25 +39,28 @@ pub(super) fn create(
     take: bool,
     load: &mut Option<Load>,
 ) -> Result<Change, Refusal> {
-    let NewTopic { name, id, settings, leader } = new;
+    let NewTopic { name, id, settings, extras, leader } = new;
     not_internal(name)?;
     if let Some((topic, entry)) = image.topic_by_name(name) {
         // A proposal that is made again finds what it made, whatever became of that since.
         return if topic == id {
             Ok(Change { topic, ops: vec![] })
         } else {
-            existing(image, topic, entry, settings, take)
+            existing(image, topic, entry, (settings, extras), take)
         };
     }
     let usual = if settings.replication_factor.is_none() { usual_copies(image)? } else { 0 };
-    let (config, partitions) = (&settings.settled(None, usual), settings.partitions.unwrap_or(1));
+    let (config, partitions) =
+        (&extras.apply(image, settings.settled(None, usual))?, settings.partitions.unwrap_or(1));
     check_config(image, config)?;
     check_partitions(partitions)?;
     if image.topics.contains_key(&id) || image.tombstones.contains_key(&id) {
         return Err(invalid(format!("topic id {id} was used before")));
     }
     let load = load.get_or_insert_with(|| Load::of(image));
-    load.enough_for_new(config)?;
+    if extras.replicas.is_empty() {
+        load.enough_for_new(config)?;
+    }
     if let Some(wanted) = leader {
         if !image.brokers.contains_key(&wanted) {
             return Err(Refusal::BrokerNotFound { broker: wanted });
@@ -65,14 +69,17 @@ pub(super) fn create(
             return Err(conflict(format!("broker {wanted} is not alive and can't lead; choose another one")));
         }
     }
-    let partitions =
-        (0..partitions).map(|index| load.place(index, config, leader.filter(|_| index == 0))).collect();
+    let partitions = if extras.replicas.is_empty() {
+        (0..partitions).map(|index| load.place(index, config, leader.filter(|_| index == 0))).collect()
+    } else {
+        load.assign(image, config, partitions, &extras.replicas)?
+    };
     let entry = Arc::new(TopicEntry { name: name.clone(), config: config.clone(), partitions, grown: false });
     check_room(image, 0, entry.bytes())?;
     Ok(Change { topic: id, ops: vec![Op::AddTopic { id, entry }] })
 }
 
-/// Returns how many copies a new topic gets: three, or one on each broker if there are fewer. One that is down counts.
+/// Returns the default replication factor, once all brokers of a new cluster have joined.
 fn usual_copies(image: &Image) -> Result<u32, Refusal> {
     if let Some(founder) = image.voters.keys().find(|id| !image.brokers.contains_key(id)) {
         let detail = format!(
@@ -80,18 +87,23 @@ fn usual_copies(image: &Image) -> Result<u32, Refusal> {
         );
         return Err(Refusal::NotYet { detail });
     }
+    Ok(default_replication_factor(image))
+}
+
+/// Returns how many replicas a new topic gets: three, or one on each broker if there are fewer. One that is down counts.
+pub fn default_replication_factor(image: &Image) -> u32 {
     let staying = image.brokers.values().filter(|entry| !entry.draining).count();
-    Ok(u32::try_from(staying).unwrap_or(u32::MAX).clamp(1, REPLICATION_FACTOR_DEFAULT))
+    u32::try_from(staying).unwrap_or(u32::MAX).clamp(1, REPLICATION_FACTOR_DEFAULT)
 }
 
 fn existing(
     image: &Image,
     topic: TopicId,
     entry: &TopicEntry,
-    settings: &TopicSettings,
+    (settings, extras): (&TopicSettings, &Extras),
     take: bool,
 ) -> Result<Change, Refusal> {
-    let config = settings.settled(Some(&entry.config), 0);
+    let config = extras.apply(image, settings.settled(Some(&entry.config), 0))?;
     if settings.owner.is_some() {
         check_claim(entry, config.owner.as_ref(), None, take)?;
     }
@@ -115,7 +127,7 @@ fn existing(
 pub(super) fn alter(
     image: &Image,
     name: &TopicName,
-    change: &TopicSettings,
+    (change, extras): (&TopicSettings, &Extras),
     owner_uid: Option<&str>,
     take: bool,
 ) -> Result<Change, Refusal> {
@@ -124,7 +136,7 @@ pub(super) fn alter(
     if let Some(claimed) = &change.owner {
         check_claim(entry, claimed.as_ref(), owner_uid, take)?;
     }
-    let wanted = change.settled(Some(&entry.config), 0);
+    let wanted = extras.apply(image, change.settled(Some(&entry.config), 0))?;
     let mut ops = Vec::new();
     if wanted != entry.config {
         check_config(image, &wanted)?;
@@ -142,8 +154,12 @@ pub(super) fn alter(
         }
         if count > present {
             let mut load = Load::of(image);
-            load.enough_for_new(&wanted)?;
-            let partitions = (present..count).map(|index| load.place(index, &wanted, None)).collect();
+            let partitions = if extras.replicas.is_empty() {
+                load.enough_for_new(&wanted)?;
+                (present..count).map(|index| load.place(index, &wanted, None)).collect()
+            } else {
+                load.assign(image, &wanted, count - present, &extras.replicas)?
+            };
             ops.push(Op::AddPartitions { id: topic, partitions });
         }
     }

@@ -1,40 +1,51 @@
-//! Topics as Kafka's clients make, describe and delete them, and what they ask to list groups. `v` is the request's version.
+//! CreateTopics, DeleteTopics and DescribeLogDirs. `v` is the request's version.
+
+pub mod configs;
 
 use super::Code;
 use super::codec::{Malformed, Reader, Writer};
-use super::groups::Assigned;
 use super::repeats;
-use crate::limits::PARTITIONS_MAX;
+use crate::control::Extras;
+use crate::control::image::TopicEntry;
+use crate::control::kafka_settings::Edit;
+use crate::ids::{BrokerId, TopicId};
+use crate::limits::{BATCH_PARTITIONS_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
+use crate::wire::admin::CreateTopicRequest;
+use configs::{Config, Refused, check_count, write_error};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// A topic that is to be made.
+/// Why a topic is refused that a request names twice.
+pub const REPEATED: &str = "the request names this topic more than once";
+
+/// A topic of a CreateTopics request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTopic<'a> {
     /// Its name.
     pub name: &'a str,
-    /// How many partitions; −1: as many as usual.
-    pub partitions: i32,
-    /// Copies of each record; −1: as many as usual.
-    pub replication_factor: i16,
-    /// Whether somebody chose the brokers.
-    pub placed: bool,
-    /// Settings by Kafka's names.
-    pub settings: Vec<(&'a str, Option<&'a str>)>,
-    /// Whether the request names it more than once, for which Kafka refuses it.
-    pub repeated: bool,
+    /// −1 for the default, or with assignments.
+    partitions: i32,
+    /// −1 for the default, or with assignments.
+    replication_factor: i16,
+    /// Partitions with their brokers.
+    assignments: Vec<(i32, Vec<i32>)>,
+    settings: Vec<(&'a str, Option<&'a str>)>,
+    repeated: bool,
 }
 
-/// Reads topics that are to be made, and whether that is only to be tried.
+/// Reads a CreateTopics request, and whether it is only to be validated.
 ///
 /// # Errors
 /// [`Malformed`].
 pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bool), Malformed> {
     let topics = from.list(|from| {
         let (name, partitions, replication_factor) = (from.string()?, from.i32()?, from.i16()?);
-        let placed = from.list(|from| {
-            let _partition = (from.i32()?, from.list(Reader::i32)?);
-            from.tags()
+        let assignments = from.list(|from| {
+            let assignment = (from.i32()?, from.list(Reader::i32)?.unwrap_or_default());
+            from.tags()?;
+            Ok(assignment)
         });
-        let placed = placed?.is_some_and(|placed| !placed.is_empty());
+        let assignments = assignments?.unwrap_or_default();
         let settings = from.list(|from| {
             let setting = (from.string()?, from.nullable_string()?);
             from.tags()?;
@@ -42,7 +53,7 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
         });
         let settings = settings?.unwrap_or_default();
         from.tags()?;
-        Ok((name, NewTopic { name, partitions, replication_factor, placed, settings, repeated: false }))
+        Ok((name, NewTopic { name, partitions, replication_factor, assignments, settings, repeated: false }))
     });
     let topics = repeats::merged(topics?.unwrap_or_default(), |first, _| first.repeated = true);
     let topics = topics.into_iter().map(|(_, topic)| topic).collect();
@@ -50,151 +61,133 @@ pub fn create_topics<'a>(from: &mut Reader<'a>) -> Result<(Vec<NewTopic<'a>>, bo
     Ok((topics, from.bool()?))
 }
 
-/// What became of one topic: its name, whether it was done, and if not, why.
-pub type Changed = (String, Code, Option<String>);
+/// Returns each topic as a request for the controller, or why it is invalid.
+pub fn creations(topics: &[NewTopic<'_>]) -> Vec<Result<(CreateTopicRequest, Extras), Refused>> {
+    let all: Vec<_> = topics.iter().map(NewTopic::creation).collect();
+    let partitions: u64 =
+        all.iter().flatten().map(|(request, _)| u64::from(request.partitions.unwrap_or(1))).sum();
+    if partitions <= BATCH_PARTITIONS_MAX {
+        return all;
+    }
+    let why = format!("one request can create at most {BATCH_PARTITIONS_MAX} partitions");
+    vec![Err((Code::PolicyViolation, why)); all.len()]
+}
 
-/// Writes which topics were made.
-pub fn created(to: &mut Writer, v: i16, all: &[(Changed, uuid::Uuid)]) {
-    to.i32(0).list(all, |to, ((name, code, why), id)| {
+impl NewTopic<'_> {
+    fn creation(&self) -> Result<(CreateTopicRequest, Extras), Refused> {
+        if self.repeated {
+            return Err((Code::InvalidRequest, REPEATED.to_owned()));
+        }
+        check_count(self.settings.len())?;
+        let edits = self.settings.iter().map(|(name, value)| match value {
+            Some(value) => Ok(((*name).to_owned(), Edit::Set((*value).to_owned()))),
+            None => Err((Code::InvalidConfig, format!("{name} has no value"))),
+        });
+        let (edits, replicas) = (edits.collect::<Result<_, _>>()?, self.replicas()?);
+        let length = |length: usize| i32::try_from(length).unwrap_or(i32::MAX);
+        let (partitions, factor) = match replicas.first() {
+            Some(first) => (length(replicas.len()), length(first.len())),
+            None => (self.partitions, self.replication_factor.into()),
+        };
+        let count = |given: i32, max: u32, code, what: &str| match u32::try_from(given) {
+            Ok(count) if (1..=max).contains(&count) => Ok(Some(count)),
+            _ if given == -1 => Ok(None),
+            _ => Err((code, format!("the {what} is {given}: use 1 to {max}, or -1 for the default"))),
+        };
+        let request = CreateTopicRequest {
+            name: self.name.to_owned(),
+            replication_factor: count(
+                factor,
+                REPLICATION_FACTOR_MAX,
+                Code::InvalidReplicationFactor,
+                "replication factor",
+            )?,
+            partitions: count(partitions, PARTITIONS_MAX, Code::InvalidPartitions, "number of partitions")?,
+            ..CreateTopicRequest::default()
+        };
+        Ok((request, Extras { edits, replicas, ..Extras::default() }))
+    }
+
+    /// Returns the assignments in the order of their partitions.
+    fn replicas(&self) -> Result<Vec<Vec<BrokerId>>, Refused> {
+        if !self.assignments.is_empty() && (self.partitions, self.replication_factor) != (-1, -1) {
+            let why =
+                "with replica assignments, the number of partitions and the replication factor must be -1";
+            return Err((Code::InvalidRequest, why.to_owned()));
+        }
+        let invalid = |why: &str| (Code::InvalidReplicaAssignment, why.to_owned());
+        let sorted: BTreeMap<_, _> =
+            self.assignments.iter().map(|(index, brokers)| (*index, brokers)).collect();
+        if !sorted.keys().copied().eq((0..).take(self.assignments.len())) {
+            return Err(invalid("replica assignments must name each partition once, starting at 0"));
+        }
+        let brokers = |ids: &Vec<i32>| {
+            let ids: Option<Vec<_>> = ids.iter().map(|id| u32::try_from(*id).ok().map(BrokerId)).collect();
+            ids.filter(|ids| !ids.is_empty()).ok_or_else(|| invalid("each partition needs valid broker ids"))
+        };
+        sorted.into_values().map(brokers).collect()
+    }
+}
+
+/// A topic's name, and the topic or why it was not created. One that was only validated has no id.
+pub type Created = (String, Result<(Option<TopicId>, Arc<TopicEntry>), Refused>);
+
+/// Writes a CreateTopics response.
+pub fn created(to: &mut Writer, v: i16, all: &[Created]) {
+    to.i32(0).list(all, |to, (name, result)| {
         to.string(name);
         if v >= 7 {
-            to.uuid(*id);
+            to.uuid(result.as_ref().ok().and_then(|(id, _)| *id).map(|id| id.0).unwrap_or_default());
         }
-        to.i16(*code as i16).nullable_string(why.as_deref());
-        if v >= 5 {
-            // Its settings are another question.
-            to.i32(-1).i16(-1).no_list();
+        write_error(to, result, true);
+        match result {
+            _ if v < 5 => to,
+            Ok((_, topic)) => to
+                .i32(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
+                .i16(i16::try_from(topic.config.replication_factor).unwrap_or(i16::MAX))
+                .list(&Config::of_topic(&topic.config), |to, config| {
+                    config.write(to).tags();
+                }),
+            Err(_) => to.i32(-1).i16(-1).list(&[], |_, (): &()| {}),
         }
-        to.tags();
+        .tags();
     });
     to.tags();
 }
 
-/// Reads the names of topics that are to be deleted, and whether each is repeated, for which Kafka refuses it.
+/// A topic of a DeleteTopics request.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TopicRef {
+    /// Its name; from version 6 on it may be missing.
+    pub name: Option<String>,
+    /// Its id, from version 6 on.
+    pub id: Option<TopicId>,
+}
+
+/// Reads the topics that are to be deleted, and whether each is repeated, for which Kafka refuses it.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn delete_topics<'a>(from: &mut Reader<'a>) -> Result<Vec<(&'a str, bool)>, Malformed> {
-    Ok(repeats::flagged(from.list(Reader::string)?.unwrap_or_default()))
+pub fn delete_topics(from: &mut Reader<'_>, v: i16) -> Result<Vec<(TopicRef, bool)>, Malformed> {
+    let topics = from.list(|from| {
+        if v < 6 {
+            return Ok(TopicRef { name: Some(from.string()?.to_owned()), id: None });
+        }
+        let (name, id) = (from.nullable_string()?.map(str::to_owned), from.uuid()?);
+        from.tags()?;
+        Ok(TopicRef { name, id: (!id.is_nil()).then_some(TopicId(id)) })
+    });
+    Ok(repeats::flagged(topics?.unwrap_or_default()))
 }
 
 /// Writes which topics were deleted.
-pub fn deleted(to: &mut Writer, v: i16, all: &[Changed]) {
-    to.i32(0).list(all, |to, (name, code, why)| {
-        to.string(name).i16(*code as i16);
-        if v >= 5 {
-            to.nullable_string(why.as_deref());
+pub fn deleted(to: &mut Writer, v: i16, all: &[(TopicRef, Result<(), Refused>)]) {
+    to.i32(0).list(all, |to, (topic, result)| {
+        to.nullable_string(topic.name.as_deref());
+        if v >= 6 {
+            to.uuid(topic.id.map(|id| id.0).unwrap_or_default());
         }
-        to.tags();
-    });
-    to.tags();
-}
-
-/// What settings belong to, as the protocol counts: 2 is a topic.
-pub const OF_TOPIC: i8 = 2;
-
-/// Reads whose settings are asked for.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn describe_configs<'a>(from: &mut Reader<'a>) -> Result<Vec<(i8, &'a str)>, Malformed> {
-    let resources = from.list(|from| {
-        let resource = (from.i8()?, from.string()?);
-        let _names = from.list(Reader::string)?;
-        from.tags()?;
-        Ok(resource)
-    });
-    Ok(repeats::unique(resources?.unwrap_or_default()))
-}
-
-/// The settings of one topic or broker.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// What it is.
-    pub kind: i8,
-    /// Its name.
-    pub name: String,
-    /// Whether there is one.
-    pub code: Code,
-    /// Names, values, and whether each is a default.
-    pub all: Vec<(&'static str, String, bool)>,
-}
-
-/// Writes settings.
-pub fn configs(to: &mut Writer, v: i16, all: &[Settings]) {
-    /// Where a value is from: set for the topic, or a default.
-    const SOURCES: [i8; 2] = [1, 5];
-    to.i32(0).list(all, |to, of| {
-        to.i16(of.code as i16).nullable_string(None).i8(of.kind).string(&of.name);
-        to.list(&of.all, |to, (name, value, default)| {
-            // They are changed by other means.
-            to.string(name).string(value).i8(1).i8(SOURCES[usize::from(*default)]).i8(0);
-            to.list(&[], |_, (): &()| {});
-            if v >= 3 {
-                // Of no type that matters, and without a text about it.
-                to.i8(0).nullable_string(None);
-            }
-            to.tags();
-        });
-        to.tags();
-    });
-    to.tags();
-}
-
-/// Writes the groups that there are.
-pub fn groups(to: &mut Writer, v: i16, code: Code, all: &[String]) {
-    if v >= 1 {
-        to.i32(0);
-    }
-    to.i16(code as i16).list(all, |to, group| {
-        to.string(group).string("consumer");
-        if v >= 4 {
-            to.string("");
-        }
-        to.tags();
-    });
-    to.tags();
-}
-
-/// Reads the names of the groups that are to be described.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn describe_groups<'a>(from: &mut Reader<'a>) -> Result<Vec<&'a str>, Malformed> {
-    Ok(repeats::unique(from.list(Reader::string)?.unwrap_or_default()))
-}
-
-/// One group with its members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Group {
-    /// Its name.
-    pub name: String,
-    /// Whether it can be told.
-    pub code: Code,
-    /// Names, and the partitions of each topic that each reads.
-    pub members: Vec<(String, Assigned)>,
-}
-
-/// Writes groups.
-pub fn described(to: &mut Writer, v: i16, all: &[Group]) {
-    if v >= 1 {
-        to.i32(0);
-    }
-    to.list(all, |to, group| {
-        let state = if group.members.is_empty() { "Empty" } else { "Stable" };
-        to.i16(group.code as i16).string(&group.name).string(state).string("consumer").string("");
-        to.list(&group.members, |to, (name, assigned)| {
-            to.string(name);
-            if v >= 4 {
-                to.nullable_string(None);
-            }
-            let assigned = super::groups::assignment(assigned);
-            to.string("").string("").bytes(&[]).bytes(&[assigned]).tags();
-        });
-        if v >= 3 {
-            to.i32(i32::MIN);
-        }
-        to.tags();
+        write_error(to, result, v >= 5).tags();
     });
     to.tags();
 }

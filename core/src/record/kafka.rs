@@ -3,6 +3,8 @@
 
 mod codecs;
 pub(super) mod headers;
+mod suffix;
+pub(super) mod timestamps;
 
 use super::{
     Batch, BatchBuilder, BatchError, FRAME_BYTES, HEADER_BYTES, Producer, ValueKind, check_json_text, crc,
@@ -71,6 +73,8 @@ pub struct KafkaSizes {
     pub record_bytes_max: usize,
     /// Whether the batch exceeds the limits of a plain batch, and therefore needs [`LARGE_KAFKA_LEVEL`].
     pub is_large: bool,
+    /// The greatest timestamp of a record, relative to the batch's first timestamp.
+    timestamp_delta_max: i64,
 }
 
 /// One record of a batch in the batch's own format.
@@ -164,6 +168,7 @@ impl Batch {
         };
         let batch = wrap(sent)?;
         let sizes = batch.check_kafka_records(HEADERS_MAX)?;
+        let batch = batch.with_create_time(sizes.timestamp_delta_max);
         if !is_linked(sent) {
             return Ok((batch, sizes));
         }
@@ -200,9 +205,11 @@ impl Batch {
             _ => KafkaBatchError::Damaged,
         })?;
         let (mut next, mut count, mut plain_bytes, mut record_bytes_max) = (0, 0, HEADER_BYTES, 0);
+        let mut timestamp_delta_max = i64::MIN;
         for record in records(&body, 0) {
             let record = record.ok().filter(|record| (next..self.count()).contains(&record.delta));
-            let KafkaRecord { delta, key, value, headers, .. } = record.ok_or(KafkaBatchError::Damaged)?;
+            let KafkaRecord { delta, timestamp_delta, key, value, headers } =
+                record.ok_or(KafkaBatchError::Damaged)?;
             if headers.count() > headers_max {
                 return Err(KafkaBatchError::TooManyHeaders);
             }
@@ -210,6 +217,7 @@ impl Batch {
             (next, count) = (delta + 1, count + 1);
             plain_bytes += FRAME_BYTES + bytes;
             record_bytes_max = record_bytes_max.max(bytes);
+            timestamp_delta_max = timestamp_delta_max.max(timestamp_delta);
         }
         let head = &self.bytes[HEADER_BYTES..];
         let span = u32::from_be_bytes(be(head, 23)).saturating_add(1);
@@ -217,7 +225,7 @@ impl Batch {
             return Err(KafkaBatchError::Damaged);
         }
         let is_large = self.count() as usize > BATCH_RECORDS_MAX || plain_bytes > BATCH_BYTES_MAX;
-        Ok(KafkaSizes { record_bytes_max, is_large })
+        Ok(KafkaSizes { record_bytes_max, is_large, timestamp_delta_max })
     }
 
     /// Returns whether this is a batch of Kafka's.

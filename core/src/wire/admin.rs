@@ -8,6 +8,7 @@ mod batch;
 mod brokers;
 mod events;
 mod groups;
+mod options;
 mod settings;
 
 pub use altered::TopicAltered;
@@ -18,6 +19,7 @@ pub use groups::{
     AssignedPartition, GroupDeleted, GroupDetail, GroupList, GroupPartition, GroupReset, GroupStatus,
     GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition, ResetTo,
 };
+pub use options::{Partitioner, TopicOptions, WithOptions};
 pub use settings::{AlterTopicRequest, CreateTopicRequest, TopicSettings};
 
 use crate::control::image::TopicConfig;

@@ -4,7 +4,9 @@ use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use pubsub_core::amount;
 use pubsub_core::limits::{RECORD_BYTES_MAX, min_isr_default};
 use pubsub_core::record::Compression;
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicDescription, TopicSettings};
+use pubsub_core::wire::admin::{
+    CreateTopicRequest, Partitioner, TopicDescription, TopicOptions, TopicSettings,
+};
 use serde_json::Value;
 use std::fmt;
 
@@ -32,6 +34,8 @@ pub struct Desired {
     pub compact: bool,
     /// Whether a replica that lacks records may lead.
     pub unclean_election: bool,
+    /// How keys select partitions; `None` leaves that as it is.
+    pub partitioner: Option<Partitioner>,
 }
 
 /// A setting that a topic has otherwise than declared.
@@ -54,6 +58,14 @@ impl fmt::Display for Difference {
 /// Returns differences in one line.
 pub fn listed(differences: &[Difference]) -> String {
     differences.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns the options that go with every creation and change of a topic.
+pub fn options(spec: &TopicSpec) -> TopicOptions {
+    TopicOptions::default().with_partitioner(spec.partitioner.map(|partitioner| match partitioner {
+        crd::Partitioner::Crc32c => Partitioner::Crc32c,
+        crd::Partitioner::Murmur2 => Partitioner::Murmur2,
+    }))
 }
 
 fn size(field: &str, given: Option<&ByteSize>) -> Result<Option<u64>, String> {
@@ -104,6 +116,7 @@ impl Desired {
             },
             compact: spec.cleanup_policy == CleanupPolicy::Compact,
             unclean_election: spec.unclean_election,
+            partitioner: options(spec).partitioner,
         })
     }
 
@@ -156,6 +169,8 @@ impl Desired {
         let unclean = (config.unclean_election.to_string(), self.unclean_election.to_string());
         compare("uncleanElection", Some(unclean.0), Some(unclean.1));
         compare("cleanupPolicy", Some(policy(config.compact)), Some(policy(self.compact)));
+        let partitioner = self.partitioner.unwrap_or(config.partitioner);
+        compare("partitioner", Some(format!("{:?}", config.partitioner)), Some(format!("{partitioner:?}")));
         found
     }
 

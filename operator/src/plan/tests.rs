@@ -377,3 +377,18 @@ fn encryption_is_judged_by_what_every_broker_says() {
         assert_eq!(objection(&plan).is_none(), fits, "{encryption:?} {sealed:?}: {plan:?}");
     }
 }
+
+#[test]
+fn a_partitioner_differs_only_from_one_that_is_declared() {
+    use crate::crd::Partitioner::{Crc32c, Murmur2};
+    let mut found = topic(3, 3);
+    found.config.partitioner = pubsub_core::wire::admin::Partitioner::Murmur2;
+    found.config.kafka_settings.insert("segment.ms".to_owned(), "5".to_owned());
+    for (partitioner, expected) in
+        [(None, ""), (Some(Murmur2), ""), (Some(Crc32c), "partitioner: Murmur2 instead of Crc32c")]
+    {
+        let differences =
+            desired::Desired::of(&TopicSpec { partitioner, ..spec() }).unwrap().differences(&found);
+        assert_eq!(desired::listed(&differences), expected);
+    }
+}

@@ -1,7 +1,7 @@
 //! Changes of topics: asking for them, and understanding the answers.
 
 use super::{Again, Found, Pass};
-use crate::plan::desired::listed;
+use crate::plan::desired::{listed, options};
 use crate::plan::{Change, Obstacle, Why};
 use crate::status::Outcome;
 use pubsub_client::transport::CallError;
@@ -12,7 +12,7 @@ use tracing::{info, warn};
 impl Pass<'_> {
     /// Makes the topic; returns what came of it if that was no success.
     pub(super) async fn create(&mut self, request: &CreateTopicRequest) -> Option<Found> {
-        let created = match self.context.brokers.create(request).await {
+        let created = match self.context.brokers.create(request, &options(&self.topic.spec)).await {
             Ok(created) => created,
             Err(error) => return Some(self.refused(&error)),
         };
@@ -50,8 +50,14 @@ impl Pass<'_> {
 
     /// Changes the topic; returns what came of it if that was no success.
     pub(super) async fn alter(&mut self, change: &Change) -> Option<Found> {
-        let sent =
-            self.context.brokers.alter(&self.name, &change.request, &self.me.uid, change.take_ownership);
+        let options = options(&self.topic.spec);
+        let sent = self.context.brokers.alter(
+            &self.name,
+            &change.request,
+            &options,
+            &self.me.uid,
+            change.take_ownership,
+        );
         let altered = match sent.await {
             Ok(altered) => altered,
             Err(error) => return Some(self.refused(&error)),

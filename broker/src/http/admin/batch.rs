@@ -10,7 +10,9 @@ use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::Refusal;
 use pubsub_core::limits::{BATCH_PARTITIONS_MAX, TOPICS_BATCH_MAX};
-use pubsub_core::wire::admin::{CreateTopicRequest, CreateTopicsRequest, TopicResult, TopicsCreated};
+use pubsub_core::wire::admin::{
+    CreateTopicRequest, CreateTopicsRequest, TopicResult, TopicsCreated, WithOptions,
+};
 use pubsub_core::wire::error::Problem;
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,7 +20,7 @@ use serde_json::Value;
 /// One topic of the request, as it was given.
 struct Item {
     given: String,
-    wanted: ServiceResult<CreateTopicRequest>,
+    wanted: ServiceResult<WithOptions<CreateTopicRequest>>,
 }
 
 /// The body with its items unread: one that is wrong does not spoil the others.
@@ -44,9 +46,10 @@ pub(crate) async fn create_many(State(app): State<App>, whole: Whole) -> Service
     let (Admin { app, whole, deadline, .. }, take) =
         Admin::with(app, whole, |query| query.flag("take_ownership"))?;
     let items = items(whole.json()?)?.into_iter();
-    let items: Vec<_> = items
-        .map(|item| (item.given, item.wanted.and_then(|request| creation(request, None, take, "body"))))
-        .collect();
+    let change = |WithOptions { request, options, .. }| {
+        creation(request, None, take, "body").map(|change| change.with(options.into()))
+    };
+    let items: Vec<_> = items.map(|item| (item.given, item.wanted.and_then(change))).collect();
     let changes: Vec<_> = items.iter().filter_map(|(_, change)| change.as_ref().ok().cloned()).collect();
     let mut applied = app.change_all(&whole.cx, &changes, deadline).await?.into_iter();
     let image = app.image().await?;
@@ -67,7 +70,8 @@ fn items(body: Items) -> ServiceResult<Vec<Item>> {
         return Err(ServiceError::field("value_error", &["body", "topics"], msg));
     }
     let items: Vec<_> = (0..).zip(topics).map(|(index, value)| item(index, value)).collect();
-    let partitions = |item: &Item| item.wanted.as_ref().map_or(0, |wanted| wanted.partitions.unwrap_or(1));
+    let partitions =
+        |item: &Item| item.wanted.as_ref().map_or(0, |wanted| wanted.request.partitions.unwrap_or(1));
     let partitions: u64 = items.iter().map(|item| u64::from(partitions(item))).sum();
     if partitions > BATCH_PARTITIONS_MAX {
         let msg = format!(
@@ -82,9 +86,10 @@ fn item(index: u32, value: Value) -> Item {
     let given = value.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let place = index.to_string();
     let read = || {
-        let request: CreateTopicRequest = read_value(value, &["body", "topics", &place])?;
+        let body: WithOptions<CreateTopicRequest> = read_value(value, &["body", "topics", &place])?;
+        let request = &body.request;
         check_bounds(request.partitions, request.replication_factor, request.min_isr)?;
-        Ok(request)
+        Ok(body)
     };
     Item { given, wanted: read() }
 }

@@ -13,7 +13,7 @@ use pubsub_core::ids::{BrokerId, TopicId};
 use pubsub_core::limits::{PARTITIONS_MAX, RECORD_BYTES_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::peer::Applied;
 use pubsub_core::record::Compression;
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicCreated};
+use pubsub_core::wire::admin::{CreateTopicRequest, Partitioner, TopicCreated, WithOptions};
 use pubsub_core::wire::error::Problem;
 use tokio::time::Instant;
 
@@ -37,6 +37,8 @@ use tokio::time::Instant;
             `zstd` or `none` (default)"),
         ("unclean_election" = Option<bool>, Query, description = "Elect an out-of-sync replica when no in-sync replica is alive: \
             acknowledged records are LOST"),
+        ("partitioner" = Option<String>, Query, description = "How a record's key selects its partition: `crc32c` \
+            (default), or `murmur2` as in Kafka's Java client"),
         ("min_isr" = Option<u32>, Query, minimum = 1, maximum = 9, description = "Minimum number of in-sync \
             replicas for a publish; default 2 if the replication factor is 3 or more, otherwise 1"),
         ("wait" = Option<String>, Query, description = "`ready`: respond once every partition has a leader and all replicas are in sync"),
@@ -59,10 +61,10 @@ pub(crate) async fn create(State(app): State<App>, whole: Whole) -> ServiceResul
     let ready = query.choice("wait", &[("ready", true)], "use ready, or omit it").unwrap_or(false);
     let take_ownership = query.flag("take_ownership");
     let owner_uid = query.text("owner_uid").map(str::to_owned);
-    let request = asked(&whole, query)?;
+    let WithOptions { request, options, .. } = asked(&whole, query)?;
     let name = request.name.clone();
-    let (outcome, image) =
-        app.change(&whole.cx, creation(request, owner_uid, take_ownership, "query")?, deadline).await?;
+    let change = creation(request, owner_uid, take_ownership, "query")?.with(options.into());
+    let (outcome, image) = app.change(&whole.cx, change, deadline).await?;
     let ready = if ready { Some(wait_ready(&app, outcome.topic, deadline).await) } else { None };
     let created = created(&app, &image, &name, outcome)?;
     Ok(answer(outcome.at, TopicCreated { ready, ..created }))
@@ -87,8 +89,8 @@ pub(super) fn created(app: &App, image: &Image, name: &str, outcome: Applied) ->
 }
 
 /// Puts a creation together from the body and the query.
-fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<CreateTopicRequest> {
-    let mut request = CreateTopicRequest::default();
+fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<CreateTopicRequest>> {
+    let mut body = WithOptions::<CreateTopicRequest>::default();
     if !whole.body.iter().all(u8::is_ascii_whitespace) {
         // A name in the query is enough, and the body need not repeat it.
         let mut fields: serde_json::Map<String, serde_json::Value> = whole.json()?;
@@ -97,8 +99,10 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<CreateTopicReques
         if !name.is_empty() || !fields.contains_key("name") {
             fields.insert("name".to_owned(), name.into());
         }
-        request = read_value(serde_json::Value::from(fields), &["body"])?;
+        body = read_value(serde_json::Value::from(fields), &["body"])?;
     }
+    body.options.partitioner = partitioner(&mut query).or(body.options.partitioner);
+    let request = &mut body.request;
     match query.text("name") {
         Some(name) => request.name = name.to_owned(),
         None if request.name.is_empty() => drop(query.required("name")),
@@ -126,7 +130,14 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<CreateTopicReques
     }
     query.finish()?;
     check_bounds(request.partitions, request.replication_factor, request.min_isr)?;
-    Ok(request)
+    Ok(body)
+}
+
+/// Reads the parameter `partitioner`.
+pub(crate) fn partitioner(query: &mut Query<'_>) -> Option<Partitioner> {
+    let all =
+        [Partitioner::Crc32c, Partitioner::Murmur2].map(|partitioner| (partitioner.name(), partitioner));
+    query.choice("partitioner", &all, "use crc32c or murmur2")
 }
 
 /// Waits until every partition of a topic has a leader and all its replicas in sync.
@@ -155,7 +166,7 @@ mod tests {
             cx: crate::service::context::SYSTEM.clone(),
             _lease: Default::default(),
         };
-        super::asked(&whole, whole.query())
+        super::asked(&whole, whole.query()).map(|body| body.request)
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! What a publish asks for in its address and headers.
 
+use crate::http::admin::create::partitioner;
 use crate::http::serve::Call;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::ids::Offset;
 use pubsub_core::limits::{LATER_DELAY_MS_MAX, PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::partition::Acks;
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::client::EXPECTED_OFFSET_HEADER;
 use std::time::Duration;
 
@@ -13,6 +15,8 @@ use std::time::Duration;
 pub(super) struct PublishOptions {
     pub(super) acks: Acks,
     pub(super) partition: Option<u32>,
+    /// What the client chose the partition with.
+    pub(super) partitioner: Option<Partitioner>,
     pub(super) expected_offset: Option<Offset>,
     /// Longest time to wait once the body is there, however long that took.
     pub(super) timeout: Duration,
@@ -36,6 +40,7 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
         }
     };
     let partition = query.number("partition", 0, u32::MAX);
+    let partitioner = partitioner(&mut query);
     let timeout_ms =
         query.number("timeout_ms", 1, REQUEST_TIMEOUT_MS_MAX).unwrap_or(PUBLISH_TIMEOUT_MS_DEFAULT);
     let delay_ms = query.number("delay_ms", 0, LATER_DELAY_MS_MAX).filter(|delay| *delay > 0);
@@ -54,5 +59,5 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
         let msg = "an expected offset cannot be combined with delay_ms";
         return Err(ServiceError::field("value_error", &["header", EXPECTED_OFFSET_HEADER], msg));
     }
-    Ok(PublishOptions { acks, partition, expected_offset, timeout, delay_ms })
+    Ok(PublishOptions { acks, partition, partitioner, expected_offset, timeout, delay_ms })
 }

@@ -4,16 +4,23 @@ use super::empty::empty;
 use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult, refusal, topic_not_found};
 use pubsub_core::control::image::{Image, PartitionEntry};
-use pubsub_core::control::{Command, Refusal};
+use pubsub_core::control::{self, Command, Extras, Refusal};
 use pubsub_core::ids::{BrokerId, TopicName, TopicPartition};
 use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::error::ErrorCode;
 
+impl Service {
+    /// Returns the replication factor of a topic that is created without one.
+    pub(crate) fn default_replication_factor(&self) -> u32 {
+        self.broker.image().map_or(1, |image| control::default_replication_factor(&image))
+    }
+}
+
 /// Builds a change's command from the controller's image.
 pub(super) async fn command(service: &Service, image: &Image, change: &Change) -> ServiceResult<Command> {
     Ok(match change.clone() {
-        Change::Topic { name, owner_uid, change } => {
-            topic_command(service, image, name, owner_uid, *change).await?
+        Change::Topic { name, owner_uid, change, extras } => {
+            topic_command(service, image, name, owner_uid, (*change, extras)).await?
         }
         Change::Drain(broker) => Command::Drain { broker },
         Change::CancelDrain(broker) => Command::CancelDrain { broker },
@@ -33,9 +40,12 @@ async fn topic_command(
     image: &Image,
     name: TopicName,
     owner_uid: Option<String>,
-    change: TopicChange,
+    (change, extras): (TopicChange, Extras),
 ) -> ServiceResult<Command> {
     let owned = name.clone();
+    let extended = |wanted| {
+        if extras.is_empty() { wanted } else { Command::WithExtras { extras, wanted: Box::new(wanted) } }
+    };
     let wanted = match change {
         TopicChange::Create { request, id, take_ownership } => Command::CreateTopic {
             name,
@@ -45,11 +55,11 @@ async fn topic_command(
             take_ownership,
         },
         TopicChange::Alter { settings, take_ownership } => {
-            return Ok(Command::AlterTopic { name, change: settings, owner_uid, take_ownership });
+            return Ok(extended(Command::AlterTopic { name, change: settings, owner_uid, take_ownership }));
         }
         TopicChange::Delete { if_empty } => {
             let empty = if if_empty { Some(empty(service, image, &name).await?) } else { None };
-            return Ok(Command::DeleteTopic { name, owner_uid, empty });
+            return Ok(extended(Command::DeleteTopic { name, owner_uid, empty }));
         }
         TopicChange::AddReplica(broker) => {
             check_addition(image, &name, broker)?;
@@ -65,6 +75,7 @@ async fn topic_command(
             Command::Elect { name, partition, broker, unclean }
         }
     };
+    let wanted = extended(wanted);
     Ok(match owner_uid {
         Some(owner_uid) => Command::ForOwner { name: owned, owner_uid, wanted: Box::new(wanted) },
         None => wanted,
@@ -111,7 +122,7 @@ fn holds(partition: &PartitionEntry, broker: BrokerId) -> bool {
 /// Returns whether proposing a command again after an unknown outcome changes nothing more.
 pub(super) fn repeatable(command: &Command) -> bool {
     match command {
-        Command::ForOwner { wanted, .. } => repeatable(wanted),
+        Command::ForOwner { wanted, .. } | Command::WithExtras { wanted, .. } => repeatable(wanted),
         Command::CreateTopic { .. } | Command::AlterTopic { .. } | Command::Reassign { .. } => true,
         Command::Drain { .. } | Command::CancelDrain { .. } => true,
         Command::SetGrant { .. } | Command::SetAccountKeys { .. } => true,

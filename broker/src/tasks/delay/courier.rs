@@ -13,7 +13,7 @@ use pubsub_core::later::Input;
 use pubsub_core::later::records::done;
 use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
 use pubsub_core::record::{Batch, BatchBuilder, HEADER_BYTES, Producer};
-use pubsub_core::wire::client::partition_of_key;
+use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -125,7 +125,7 @@ impl Courier {
         if term.is_cancelled() || !service.cluster_layer().leads(led.0, led.1).await {
             return None;
         }
-        let shares = shares(fitting, self.to.partition, topic.partitions());
+        let shares = shares(fitting, self.to.partition, topic.partitions(), topic.entry.config.partitioner);
         for (partition, batch) in &shares {
             let signed = self.producers.entry(*partition).or_insert_with(Numbered::new).sign(batch);
             if let Err(error) = service.append_internal(&topic, *partition, signed, PUBLISH).await {
@@ -162,7 +162,7 @@ fn fitting(waiting: &[Waiting]) -> &[Waiting] {
 
 /// Returns one batch for each partition. All records go where they were meant to, except that keys choose again in a topic that has
 /// more partitions by now.
-fn shares(waiting: &[Waiting], partition: u32, partitions: u32) -> BTreeMap<u32, Batch> {
+fn shares(waiting: &[Waiting], partition: u32, partitions: u32, by: Partitioner) -> BTreeMap<u32, Batch> {
     let mut shares: BTreeMap<u32, BatchBuilder> = BTreeMap::new();
     for Waiting { wait, records, .. } in waiting {
         if wait.keyed_among.is_none_or(|before| before == partitions) {
@@ -170,7 +170,7 @@ fn shares(waiting: &[Waiting], partition: u32, partitions: u32) -> BTreeMap<u32,
             continue;
         }
         for record in records.records() {
-            let partition = record.key.map_or(partition, |key| partition_of_key(key, partitions));
+            let partition = record.key.map_or(partition, |key| by.partition(key, partitions));
             let share = shares.entry(partition).or_default();
             share.push(record.key, record.headers, record.kind, record.value);
         }
@@ -202,6 +202,7 @@ mod tests {
     use pubsub_core::ids::{At, TopicId};
     use pubsub_core::later::records::Wait;
     use pubsub_core::record::ValueKind;
+    use pubsub_core::wire::client::partition_of_key;
 
     fn waiting(keyed_among: Option<u32>, records: &[(&str, usize)]) -> Waiting {
         let mut batch = BatchBuilder::new();
@@ -218,7 +219,7 @@ mod tests {
     fn records_stay_together_unless_their_keys_have_more_partitions_to_choose_from() {
         let all = [waiting(Some(2), &[("a", 1), ("b", 1)]), waiting(None, &[("c", 1)])];
         let keys = |partitions| -> BTreeMap<u32, Vec<u8>> {
-            let shares = shares(&all, 1, partitions).into_iter();
+            let shares = shares(&all, 1, partitions, Partitioner::Crc32c).into_iter();
             shares
                 .map(|(to, batch)| (to, batch.records().flat_map(|at| at.key.unwrap().to_vec()).collect()))
                 .collect()
@@ -239,7 +240,7 @@ mod tests {
         let many = || waiting(None, &[("a", 0); 4_000]);
         let three = [many(), many(), many()];
         assert_eq!(fitting(&three).len(), 2);
-        assert_eq!(shares(fitting(&three), 1, 1)[&1].count(), 8_000);
+        assert_eq!(shares(fitting(&three), 1, 1, Partitioner::Crc32c)[&1].count(), 8_000);
     }
 
     #[test]

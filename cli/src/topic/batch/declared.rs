@@ -4,7 +4,7 @@ mod manifest;
 
 use manifest::Manifest;
 use pubsub_core::control::image::TopicConfig;
-use pubsub_core::wire::admin::{CreateTopicRequest, TopicSettings};
+use pubsub_core::wire::admin::{CreateTopicRequest, TopicOptions, TopicSettings, WithOptions};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// The topics of a file.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
-    pub(super) topics: Vec<CreateTopicRequest>,
+    pub(super) topics: Vec<WithOptions<CreateTopicRequest>>,
     /// What the file says beside that and only others can do.
     pub(super) left_out: BTreeSet<String>,
 }
@@ -93,19 +93,20 @@ impl Declared {
                 self.topics.push(request);
             }
         } else {
-            self.topics.extend(topics::<CreateTopicRequest, D>(document, from)?);
+            self.topics.extend(topics::<WithOptions<CreateTopicRequest>, D>(document, from)?);
         }
         Ok(())
     }
 
-    fn request(&mut self, printed: Printed) -> CreateTopicRequest {
+    fn request(&mut self, printed: Printed) -> WithOptions<CreateTopicRequest> {
         let config = printed.config;
         if config.owner.is_some() {
             // Whoever manages the topic at its former place does not manage this one.
             self.left_out.insert("owner".to_owned());
         }
         let partitions = Some(printed.partition_count);
-        CreateTopicRequest::new(printed.name, TopicSettings { partitions, ..TopicSettings::like(&config) })
+        let settings = TopicSettings { partitions, ..TopicSettings::like(&config) };
+        WithOptions::new(CreateTopicRequest::new(printed.name, settings), TopicOptions::like(&config))
     }
 }
 
@@ -127,9 +128,10 @@ fn topics<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use pubsub_core::wire::admin::Partitioner;
 
     fn names(text: &str) -> Vec<String> {
-        declared(text).unwrap().topics.into_iter().map(|topic| topic.name).collect()
+        declared(text).unwrap().topics.into_iter().map(|topic| topic.request.name).collect()
     }
 
     #[test]
@@ -143,7 +145,7 @@ mod tests {
             "---\nname: a\nrf: 2\n---\n# nothing\n---\nname: b\n---\n",
         ] {
             let found = declared(text).unwrap().topics;
-            assert_eq!(found[0].replication_factor, Some(2), "{text}");
+            assert_eq!(found[0].request.replication_factor, Some(2), "{text}");
             assert_eq!(names(text), ["a", "b"], "{text}");
         }
         assert_eq!(names(""), Vec::<String>::new());
@@ -167,7 +169,7 @@ mod tests {
     #[test]
     fn what_this_program_prints_makes_the_same_topics_elsewhere() {
         let printed = r#"{"topic": "a", "name": "a", "owner": 1, "replicas": [1, 2], "partition_count": 4, "replication_factor": 2,
-            "config": {"replication_factor": 2, "min_isr": 1, "retention_ms": 5, "compact": false, "owner": {"uid": "u"}}}"#;
+            "config": {"replication_factor": 2, "min_isr": 1, "retention_ms": 5, "compact": false, "partitioner": "murmur2", "owner": {"uid": "u"}}}"#;
         for text in [printed, &format!("{{\"topics\": [{printed}]}}")] {
             let declared = declared(text).unwrap();
             let expected = CreateTopicRequest {
@@ -178,7 +180,8 @@ mod tests {
                 retention_ms: Some(5),
                 ..CreateTopicRequest::default()
             };
-            assert_eq!(declared.topics, [expected]);
+            let options = TopicOptions::default().with_partitioner(Some(Partitioner::Murmur2));
+            assert_eq!(declared.topics, [WithOptions::new(expected, options)]);
             assert!(declared.left_out.contains("owner"));
         }
     }

@@ -24,6 +24,8 @@ _SETTINGS = (
     "max_record_bytes",
     "compression",
     "unclean_election",
+    "partitioner",
+    "kafka_settings",
     "owner",
 )
 #: How a group takes single records of a topic.
@@ -108,7 +110,7 @@ class Admin:
 
         `ready` in the answer is false if they were not in time, as while a broker is down: the topic is there all the same.
         Further settings are `min_isr`, `retention_ms`, `retention_bytes`, `compact`, `max_record_bytes`,
-        `unclean_election`, `owner`. Raises TopicExists for other settings.
+        `unclean_election`, `partitioner`, `kafka_settings`, `owner`. Raises TopicExists for other settings.
         """
         return self._call(_create(name, partitions, rf, settings))
 

@@ -19,6 +19,7 @@ from .errors import (
     Refused,
     TopicNotFound,
     Unavailable,
+    ValidationFailed,
 )
 from .json_form import to_json
 from .records import Delivery, NewRecord, partition_of_key
@@ -140,6 +141,8 @@ class ProducerCore:
         self._idempotent = settings.idempotent and settings.acks == "all" and not settings.delay
         self._begin()
         self._partitions = 0
+        #: The topic's partitioner, unless it is the default.
+        self._partitioner: Optional[str] = None
         self._counted = 0.0
         self._next_turn = random.randrange(1 << 16)
 
@@ -206,7 +209,9 @@ class ProducerCore:
         """Choose a record's partition, if this producer is the one to choose."""
         if partitions == 0:
             return self._settings.partition
-        return turn % partitions if record.key is None else partition_of_key(record.key, partitions)
+        if record.key is None:
+            return turn % partitions
+        return partition_of_key(record.key, partitions, self._partitioner or "crc32c")
 
     def _turn(self) -> int:
         self._next_turn += 1
@@ -239,6 +244,7 @@ class ProducerCore:
         try:
             topic = yield from self._transport.json(request)
             known = int(topic["partition_count"])
+            self._partitioner = topic.get("config", {}).get("partitioner")
         except PubsubError:
             if known == 0:
                 raise
@@ -255,6 +261,7 @@ class ProducerCore:
                 "acks": self._settings.acks,
                 "timeout_ms": round(self._settings.commit_timeout * 1000),
                 "partition": partition,
+                "partitioner": self._partitioner,
                 "delay_ms": max(1, round(delay * 1000)) if delay else None,
             },
             body,
@@ -277,7 +284,8 @@ class ProducerCore:
         except PubsubError as error:
             if not (isinstance(error, Refused) and error.code in _SEQUENCE_CONFLICTS):
                 lane.refused()
-            if isinstance(error, (TopicNotFound, PartitionNotFound)):
+            # A topic whose partitioner was changed reports an invalid partition.
+            if isinstance(error, (TopicNotFound, PartitionNotFound, ValidationFailed)):
                 self._partitions = 0
             raise
         finally:

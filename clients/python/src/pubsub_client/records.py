@@ -167,9 +167,30 @@ def crc32c(data: bytes) -> int:
     return total ^ 0xFFFFFFFF
 
 
-def partition_of_key(key: Union[str, bytes], partitions: int) -> int:
-    """Return the partition of a key, as brokers and all clients choose it: CRC-32C, mixed as in MurmurHash3."""
-    mixed = crc32c(key.encode() if isinstance(key, str) else key)
+def _murmur2(data: bytes) -> int:
+    """Return the 32-bit MurmurHash2 of some bytes, with Kafka's seed."""
+    factor, whole = 0x5BD1E995, len(data) & ~3
+    total = 0x9747B28C ^ len(data)
+    for at in range(0, whole, 4):
+        word = int.from_bytes(data[at : at + 4], "little") * factor & 0xFFFFFFFF
+        total = (total * factor ^ (word ^ (word >> 24)) * factor) & 0xFFFFFFFF
+    if whole < len(data):
+        total = (total ^ int.from_bytes(data[whole:], "little")) * factor & 0xFFFFFFFF
+    total = (total ^ (total >> 13)) * factor & 0xFFFFFFFF
+    return total ^ (total >> 15)
+
+
+def partition_of_key(key: Union[str, bytes], partitions: int, partitioner: str = "crc32c") -> int:
+    """Return the partition of a key, as brokers and all clients choose it.
+
+    The topic's `partitioner` is `crc32c` (mixed as in MurmurHash3), or `murmur2` as in Kafka's Java client.
+    """
+    data = key.encode() if isinstance(key, str) else key
+    if partitioner == "murmur2":
+        return (_murmur2(data) & 0x7FFFFFFF) % max(partitions, 1)
+    if partitioner != "crc32c":
+        raise ValueError(f"partitioner is {partitioner!r}: this client knows crc32c and murmur2")
+    mixed = crc32c(data)
     mixed = (mixed ^ (mixed >> 16)) * 0x85EBCA6B & 0xFFFFFFFF
     mixed = (mixed ^ (mixed >> 13)) * 0xC2B2AE35 & 0xFFFFFFFF
     return (mixed ^ (mixed >> 16)) % max(partitions, 1)

@@ -25,7 +25,8 @@ impl TopicEntry {
     /// Returns about how many bytes it takes in an image's JSON, the same whatever the state of its partitions.
     pub fn bytes(&self) -> usize {
         let owner = self.config.owner.as_ref().map_or(0, |owner| owner.to_string().len());
-        150 + self.name.as_str().len() + owner + 110 * self.partitions.len()
+        let settings = self.config.kafka_settings.iter().map(|(name, value)| name.len() + value.len() + 6);
+        150 + self.name.as_str().len() + owner + settings.sum::<usize>() + 110 * self.partitions.len()
     }
 }
 

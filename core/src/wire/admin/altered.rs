@@ -34,7 +34,16 @@ impl TopicAltered {
                 topic.name
             )
         });
-        Self { topic, warnings: Vec::from_iter(warning) }
+        let repartitioned =
+            before.is_some_and(|before| before.config.partitioner != topic.config.partitioner);
+        let repartitioned = (repartitioned && topic.partition_count > 1).then(|| {
+            format!(
+                "the partitioner of {} was changed, so most keys now map to a different partition. Existing \
+                 records stay where they are",
+                topic.name
+            )
+        });
+        Self { topic, warnings: warning.into_iter().chain(repartitioned).collect() }
     }
 }
 

@@ -70,6 +70,8 @@ impl TopicSettings {
             compression: self.compression.unwrap_or(before.compression),
             unclean_election: self.unclean_election.unwrap_or(before.unclean_election),
             owner: self.owner.clone().unwrap_or(before.owner),
+            partitioner: before.partitioner,
+            kafka_settings: before.kafka_settings,
         }
     }
 

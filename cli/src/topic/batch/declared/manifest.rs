@@ -1,6 +1,6 @@
 //! `Topic` manifests as the operator takes them (`operator/src/crd.rs`), for clusters without one.
 
-use pubsub_core::wire::admin::CreateTopicRequest;
+use pubsub_core::wire::admin::{self, CreateTopicRequest, TopicOptions, WithOptions};
 use pubsub_core::{amount, record};
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer};
@@ -39,6 +39,7 @@ struct Spec {
     max_record_bytes: Option<u64>,
     compression: Compression,
     unclean_election: bool,
+    partitioner: Option<Partitioner>,
     // What only an operator does.
     encryption: Option<IgnoredAny>,
     adoption_policy: Option<IgnoredAny>,
@@ -70,9 +71,15 @@ enum Compression {
     Zstd,
 }
 
+#[derive(Deserialize)]
+enum Partitioner {
+    Crc32c,
+    Murmur2,
+}
+
 impl Manifest {
     /// Returns the request that makes the topic, and adds the fields to `left_out` that it has no place for.
-    pub(super) fn request(self, left_out: &mut BTreeSet<String>) -> CreateTopicRequest {
+    pub(super) fn request(self, left_out: &mut BTreeSet<String>) -> WithOptions<CreateTopicRequest> {
         let spec = self.spec;
         let others = [
             ("encryption", spec.encryption),
@@ -82,7 +89,11 @@ impl Manifest {
         ];
         left_out
             .extend(others.into_iter().filter(|(_, given)| given.is_some()).map(|(name, _)| name.to_owned()));
-        CreateTopicRequest {
+        let partitioner = spec.partitioner.map(|partitioner| match partitioner {
+            Partitioner::Crc32c => admin::Partitioner::Crc32c,
+            Partitioner::Murmur2 => admin::Partitioner::Murmur2,
+        });
+        let request = CreateTopicRequest {
             name: spec.topic_name.unwrap_or(self.metadata.name),
             partitions: spec.partitions,
             replication_factor: spec.replication_factor,
@@ -99,7 +110,8 @@ impl Manifest {
             unclean_election: spec.unclean_election.then_some(true),
             owner_id: None,
             owner: None,
-        }
+        };
+        WithOptions::new(request, TopicOptions::default().with_partitioner(partitioner))
     }
 }
 
@@ -141,6 +153,7 @@ mod tests {
             retention_ms: Some(604_800_000),
             ..CreateTopicRequest::default()
         };
+        let expected = WithOptions::new(expected, TopicOptions::default());
         assert_eq!((found.topics, found.left_out), (vec![expected], BTreeSet::new()));
     }
 
@@ -149,7 +162,7 @@ mod tests {
         let text = "apiVersion: v1\nkind: List\nitems:\n- kind: Topic\n  metadata: {name: a, namespace: n}\n  spec: \
                     {topicName: A, deletionPolicy: Retain, maxRecordBytes: 512Ki, retention: {bytesPerPartition: 7}}\n  status: {}\n";
         let found = declared(text).unwrap();
-        let topic = &found.topics[0];
+        let topic = &found.topics[0].request;
         assert_eq!(
             (topic.name.as_str(), topic.max_record_bytes, topic.retention_bytes),
             ("A", Some(524_288), Some(7))

@@ -1,0 +1,47 @@
+//! Topics with the `murmur2` partitioner refuse a key in the wrong partition: older clients choose partitions with another hash.
+
+use super::body::Body;
+use super::json::NewRecord;
+use super::options::PublishOptions;
+use crate::service::error::{ServiceError, ServiceResult};
+use crate::service::topics::Topic;
+
+/// Returns the partition that all records go to, if there is one. The keys of a binary batch select it unless the request does.
+///
+/// # Errors
+/// 422 if a key belongs to another partition. Nothing was published.
+pub(super) fn checked_partition(
+    topic: &Topic,
+    wanted: &PublishOptions,
+    body: &Body<'_>,
+) -> ServiceResult<Option<u32>> {
+    let partitioner = topic.entry.config.partitioner;
+    // A client that uses the right hash may not know of added partitions yet, as with Kafka.
+    if partitioner.is_default() || (wanted.partitioner == Some(partitioner) && wanted.partition.is_some()) {
+        return Ok(wanted.partition);
+    }
+    let of_key = |key: &[u8]| partitioner.partition(key, topic.partitions());
+    let chosen = wanted.partition.or_else(|| match body {
+        Body::Batch { plain, .. } => plain.records().find_map(|record| record.key).map(of_key),
+        Body::One(_) | Body::Many(_) | Body::Lines(_) => None,
+    });
+    let Some(chosen) = chosen else { return Ok(None) };
+    let fits = |key: Option<&[u8]>| key.is_none_or(|key| of_key(key) == chosen);
+    let record_fits = |record: &NewRecord<'_>| fits(record.key.as_deref());
+    let all_fit = match body {
+        Body::One(record) => record_fits(record),
+        Body::Many(records) => records.iter().all(record_fits),
+        Body::Lines(lines) => lines.all(record_fits),
+        Body::Batch { plain, .. } => plain.records().all(|record| fits(record.key)),
+    };
+    if all_fit {
+        return Ok(Some(chosen));
+    }
+    let msg = format!(
+        "topic {} uses the {} partitioner, and a record's key does not belong to partition {chosen}: omit the \
+         partition, or upgrade the client to 0.3.0 or later",
+        topic.name,
+        partitioner.name()
+    );
+    Err(ServiceError::field("value_error", &["query", "partition"], msg))
+}

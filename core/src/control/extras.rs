@@ -1,0 +1,188 @@
+//! The parts of a topic's creation, change or deletion that [`TopicSettings`] has no fields for.
+
+use super::change::invalid;
+use super::image::{Image, TopicConfig};
+use super::kafka_settings::{self, Edit};
+use super::{EXTRAS_LEVEL, Refusal};
+use crate::ids::{BrokerId, TopicId};
+use crate::limits::REPLICATION_FACTOR_MAX;
+use crate::peer::{Change, TopicChange};
+use crate::wire::admin::{CreateTopicRequest, Partitioner, TopicOptions, TopicSettings};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What a request asks for besides its [`TopicSettings`]. The controller applies it after them, in the same commit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extras {
+    /// The new partitioner.
+    pub partitioner: Option<Partitioner>,
+    /// Whether all Kafka settings are reset to their defaults before the edits.
+    pub reset: bool,
+    /// Changes of Kafka settings, by name.
+    pub edits: BTreeMap<String, Edit>,
+    /// The replicas of each new partition, preferred leader first. If it is empty, the controller chooses.
+    pub replicas: Vec<Vec<BrokerId>>,
+    /// Delete the topic only if it has this id.
+    pub only_id: Option<TopicId>,
+}
+
+impl From<TopicOptions> for Extras {
+    fn from(options: TopicOptions) -> Self {
+        let edits = options.kafka_settings.into_iter();
+        let edits = edits.map(|(name, value)| (name, value.map_or(Edit::Delete, Edit::Set))).collect();
+        Self { partitioner: options.partitioner, edits, ..Self::default() }
+    }
+}
+
+impl Extras {
+    /// Returns whether it asks for nothing.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns a topic's final settings, given those that [`TopicSettings`] led to.
+    pub(super) fn apply(&self, image: &Image, mut config: TopicConfig) -> Result<TopicConfig, Refusal> {
+        kafka_settings::drop_outdated(&mut config);
+        config.partitioner = self.partitioner.unwrap_or(config.partitioner);
+        if self.reset || !self.edits.is_empty() {
+            config = kafka_settings::edited(&config, self.reset, &self.edits).map_err(invalid)?;
+        }
+        if image.feature_level < EXTRAS_LEVEL && !kafka_settings::reduce_to_fields(&mut config) {
+            let detail = "partitioner and most Kafka settings are not available until about ten minutes after all \
+                brokers are upgraded";
+            return Err(Refusal::NotYet { detail: detail.to_owned() });
+        }
+        Ok(config)
+    }
+}
+
+impl Change {
+    /// Adds extras to a change of a topic.
+    #[must_use]
+    pub fn with(mut self, added: Extras) -> Self {
+        if let Self::Topic { extras, .. } = &mut self {
+            *extras = added;
+        }
+        self
+    }
+
+    /// Returns the same change for a controller that knows no extras; `None` if it cannot be expressed without them.
+    pub fn without_extras(&self) -> Option<Self> {
+        let Self::Topic { name, owner_uid, change, extras } = self else { return Some(self.clone()) };
+        if extras.is_empty() {
+            return Some(self.clone());
+        }
+        let TopicChange::Create { request, id, take_ownership } = &**change else { return None };
+        let plain = request.settings().settled(None, REPLICATION_FACTOR_MAX);
+        let mut config = kafka_settings::edited(&plain, false, &extras.edits).ok()?;
+        config.partitioner = extras.partitioner.unwrap_or_default();
+        if !kafka_settings::reduce_to_fields(&mut config) || !extras.replicas.is_empty() {
+            return None;
+        }
+        let names_min_isr = request.min_isr.is_some() || extras.edits.contains_key(kafka_settings::MIN_ISR);
+        let settings = TopicSettings {
+            partitions: request.partitions,
+            replication_factor: request.replication_factor,
+            min_isr: names_min_isr.then_some(config.min_isr),
+            owner: Some(config.owner.clone()),
+            ..TopicSettings::like(&config)
+        };
+        let request = CreateTopicRequest {
+            owner_id: request.owner_id,
+            ..CreateTopicRequest::new(&request.name, settings)
+        };
+        let change = TopicChange::Create { request, id: *id, take_ownership: *take_ownership };
+        Some(Self::topic(name.clone(), owner_uid.clone(), change))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::control::fixture::{self, b};
+    use crate::control::image::{BrokerState, TopicEntry};
+    use crate::control::{Command, check};
+    use crate::ids::TopicName;
+    use std::sync::Arc;
+
+    const ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
+
+    fn set(settings: &[(&str, &str)]) -> Extras {
+        let edits = settings.iter().map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
+        Extras { edits: edits.collect(), ..Extras::default() }
+    }
+
+    fn create(image: &Image, extras: Extras) -> Result<Arc<TopicEntry>, Refusal> {
+        let settings =
+            TopicSettings { partitions: Some(2), replication_factor: Some(2), ..Default::default() };
+        let name = TopicName::try_from("a").unwrap();
+        let wanted =
+            Box::new(Command::CreateTopic { name, id: ID, settings, leader: None, take_ownership: false });
+        check(image, &Command::WithExtras { extras, wanted }).map(Option::unwrap)
+    }
+
+    #[test]
+    fn below_the_feature_level_only_what_older_brokers_can_store_is_accepted() {
+        let image = Image { feature_level: EXTRAS_LEVEL - 1, ..fixture::image(3) };
+        let config =
+            &create(&image, set(&[("retention.ms", "5"), ("retention.bytes", "-1")])).unwrap().config;
+        assert_eq!(*config, TopicConfig { retention_ms: Some(5), ..fixture::config(2, 1) });
+        let murmur2 = Extras { partitioner: Some(Partitioner::Murmur2), ..Extras::default() };
+        for extras in [set(&[("segment.ms", "5")]), murmur2] {
+            assert!(matches!(create(&image, extras.clone()), Err(Refusal::NotYet { .. })));
+            create(&Image { feature_level: EXTRAS_LEVEL, ..image.clone() }, extras).unwrap();
+        }
+    }
+
+    #[test]
+    fn an_older_controller_gets_kafka_settings_as_fields_or_not_at_all() {
+        let creation = |settings| {
+            let request = CreateTopicRequest::new("a", settings);
+            let change = TopicChange::Create { request, id: ID, take_ownership: false };
+            Change::topic(TopicName::try_from("a").unwrap(), None, change)
+        };
+        let older = |settings| creation(TopicSettings::default()).with(set(settings)).without_extras();
+        let expected =
+            creation(TopicSettings { compact: Some(true), min_isr: Some(2), ..Default::default() });
+        let found =
+            older(&[("cleanup.policy", "compact"), ("retention.ms", "5"), ("min.insync.replicas", "2")]);
+        assert_eq!(format!("{found:?}"), format!("{:?}", Some(expected)));
+        assert!(older(&[("segment.ms", "5")]).is_none());
+    }
+
+    #[test]
+    fn a_deletion_by_id_spares_another_topic_of_the_same_name() {
+        let image = fixture::done(&fixture::image(1), &[fixture::add_topic("a", 1, &[1])]);
+        let delete = |id| {
+            let name = TopicName::try_from("a").unwrap();
+            let wanted = Box::new(Command::DeleteTopic { name, owner_uid: None, empty: None });
+            check(
+                &image,
+                &Command::WithExtras { extras: Extras { only_id: Some(id), ..Extras::default() }, wanted },
+            )
+        };
+        assert!(matches!(delete(ID), Err(Refusal::TopicNotFound { .. })));
+        assert_eq!(delete(*image.topics.keys().next().unwrap()), Ok(None));
+    }
+
+    #[test]
+    fn assigned_replicas_are_used_in_order_and_only_active_ones_are_in_sync() {
+        let mut image = fixture::image(4);
+        for id in [3, 4] {
+            image.brokers.get_mut(&b(id)).unwrap().state = BrokerState::Fenced;
+        }
+        let on = |lists: &[&[u32]]| {
+            let replicas = lists.iter().map(|ids| ids.iter().copied().map(b).collect()).collect();
+            create(&image, Extras { replicas, ..Extras::default() })
+        };
+        let partitions = &on(&[&[2, 1], &[3, 1]]).unwrap().partitions;
+        assert_eq!((partitions[0].leader, &partitions[0].isr), (Some(b(2)), &vec![b(2), b(1)]));
+        assert_eq!((partitions[1].leader, &partitions[1].isr), (Some(b(1)), &vec![b(1)]));
+        assert_eq!(partitions[1].replicas, [b(3), b(1)]);
+        assert_eq!(on(&[&[1, 2], &[1, 9]]), Err(Refusal::BrokerNotFound { broker: b(9) }));
+        for wrong in [&[&[1, 2][..]][..], &[&[1, 2], &[1]], &[&[1, 2], &[1, 1]], &[&[1, 2], &[3, 4]]] {
+            assert!(matches!(on(wrong), Err(Refusal::Conflict { .. })), "{wrong:?}");
+        }
+    }
+}

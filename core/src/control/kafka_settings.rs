@@ -1,0 +1,259 @@
+//! A topic's settings under Kafka's names.
+//!
+//! Seven of them are views of fields of [`TopicConfig`], and only the fields have an effect. Such a setting is also stored in
+//! [`TopicConfig::kafka_settings`] if the fields alone would not give it back as it was set: `retention.ms=-1`, for example, or a
+//! retention that `cleanup.policy=compact` suspends. All other settings exist only there.
+
+mod definitions;
+
+pub use definitions::{DEFINITIONS, Definition, Kind};
+
+use super::image::TopicConfig;
+use crate::compaction::Timing;
+use crate::limits::{KAFKA_MESSAGE_BYTES_MAX, RECORD_BYTES_MAX, min_isr_default};
+use crate::record::Compression;
+use definitions::items;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+const POLICY: &str = "cleanup.policy";
+const RETENTION_MS: &str = "retention.ms";
+const RETENTION_BYTES: &str = "retention.bytes";
+pub(super) const MIN_ISR: &str = "min.insync.replicas";
+const MESSAGE_BYTES: &str = "max.message.bytes";
+const COMPRESSION: &str = "compression.type";
+const UNCLEAN: &str = "unclean.leader.election.enable";
+
+/// The settings that are views of fields. The policy is first, because the meaning of the retention depends on it.
+const VIEWS: [&str; 7] =
+    [POLICY, RETENTION_MS, RETENTION_BYTES, MIN_ISR, MESSAGE_BYTES, COMPRESSION, UNCLEAN];
+
+/// Valid values by name.
+type Values = BTreeMap<String, String>;
+
+/// A change of one setting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Edit {
+    /// Replaces its value.
+    Set(String),
+    /// Restores its default.
+    Delete,
+    /// Adds items to a list.
+    Append(String),
+    /// Removes items from a list.
+    Subtract(String),
+}
+
+/// A setting as clients see it.
+#[derive(Clone, Debug)]
+pub struct Setting {
+    /// Its name and type.
+    pub definition: &'static Definition,
+    /// Its value, if the topic sets it.
+    pub set: Option<String>,
+    /// Its value otherwise.
+    pub default: String,
+}
+
+/// Returns every setting of a topic.
+pub fn describe(config: &TopicConfig) -> Vec<Setting> {
+    let mut set = explicit(config);
+    let settings = DEFINITIONS.iter().map(|definition| Setting {
+        definition,
+        set: set.remove(definition.name),
+        default: match definition.name {
+            MIN_ISR => min_isr_default(config.replication_factor).to_string(),
+            _ => definition.default.to_owned(),
+        },
+    });
+    settings.collect()
+}
+
+/// Returns the settings that a topic sets.
+fn explicit(config: &TopicConfig) -> Values {
+    let mut values = of_fields(config);
+    values.extend(config.kafka_settings.clone());
+    values
+}
+
+fn of_fields(config: &TopicConfig) -> Values {
+    let number = |field: Option<u64>| field.map(|number| number.min(i64::MAX.cast_unsigned()).to_string());
+    let policy = if has_retention(config) { "compact,delete" } else { "compact" };
+    let codec = config.compression.map(|codec| match codec {
+        Compression::Lz4 => "lz4",
+        Compression::Zstd => "zstd",
+    });
+    let sets_min_isr = config.min_isr != min_isr_default(config.replication_factor);
+    let views = [
+        (POLICY, config.compact.then(|| policy.to_owned())),
+        (RETENTION_MS, number(config.retention_ms)),
+        (RETENTION_BYTES, number(config.retention_bytes)),
+        (MIN_ISR, sets_min_isr.then(|| config.min_isr.to_string())),
+        (MESSAGE_BYTES, number(config.max_record_bytes)),
+        (COMPRESSION, codec.map(str::to_owned)),
+        (UNCLEAN, config.unclean_election.then(|| true.to_string())),
+    ];
+    views.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+}
+
+fn has_retention(config: &TopicConfig) -> bool {
+    config.retention_ms.is_some() || config.retention_bytes.is_some()
+}
+
+fn has_policy(values: &Values, policy: &str) -> bool {
+    items(values.get(POLICY).map_or("delete", String::as_str)).contains(&policy)
+}
+
+fn number(values: &Values, name: &str) -> Option<i64> {
+    values.get(name)?.parse().ok()
+}
+
+/// Returns the settings of a topic that sets exactly these values.
+fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
+    // Kafka allows 0 where the fields start at 1, and a negative number means no limit.
+    let limit = |name| u64::try_from(number(&values, name)?).ok().map(|limit| limit.max(1));
+    let (deletes, factor) = (has_policy(&values, "delete"), config.replication_factor);
+    let min_isr = limit(MIN_ISR).and_then(|min_isr| u32::try_from(min_isr).ok());
+    let mut next = TopicConfig {
+        compact: has_policy(&values, "compact"),
+        retention_ms: limit(RETENTION_MS).filter(|_| deletes),
+        retention_bytes: limit(RETENTION_BYTES).filter(|_| deletes),
+        // Kafka too requires no more replicas than a partition has.
+        min_isr: min_isr.map_or(min_isr_default(factor), |min_isr| min_isr.min(factor)),
+        max_record_bytes: limit(MESSAGE_BYTES).map(|bytes| bytes.min(RECORD_BYTES_MAX as u64)),
+        compression: match values.get(COMPRESSION).map(String::as_str) {
+            Some("lz4") => Some(Compression::Lz4),
+            Some("zstd") => Some(Compression::Zstd),
+            _ => None,
+        },
+        unclean_election: values.get(UNCLEAN).is_some_and(|value| value == "true"),
+        ..config.clone()
+    };
+    let implied = of_fields(&next);
+    values.retain(|name, value| implied.get(name) != Some(value));
+    next.kafka_settings = values;
+    next
+}
+
+/// Returns a topic's settings after edits, which with `reset` start from the defaults.
+///
+/// # Errors
+/// Which setting is unknown or invalid.
+pub(super) fn edited(
+    config: &TopicConfig,
+    reset: bool,
+    edits: &BTreeMap<String, Edit>,
+) -> Result<TopicConfig, String> {
+    let mut values = if reset { Values::new() } else { explicit(config) };
+    for (name, edit) in edits {
+        if let Some(value) = apply(name, values.remove(name).as_deref(), edit)? {
+            values.insert(name.clone(), value);
+        }
+    }
+    check_supported(&values)?;
+    Ok(with_values(config, values))
+}
+
+/// Returns the value that an edit leaves.
+fn apply(name: &str, before: Option<&str>, edit: &Edit) -> Result<Option<String>, String> {
+    let definition = DEFINITIONS.iter().find(|definition| definition.name == name);
+    let definition = definition.ok_or_else(|| format!("{name} is not a Kafka topic setting"));
+    let list = || match definition.clone()? {
+        Definition { kind: Kind::Policies | Kind::Replicas, default, .. } => Ok(before.unwrap_or(default)),
+        _ => Err(format!("{name} is not a list, so nothing can be appended or subtracted")),
+    };
+    let value = match edit {
+        Edit::Delete => return Ok(None),
+        Edit::Set(value) => value.clone(),
+        Edit::Append(added) => items(&format!("{},{added}", list()?)).join(","),
+        Edit::Subtract(removed) => {
+            let (mut left, removed) = (items(list()?), BTreeSet::from_iter(items(removed)));
+            left.retain(|item| !removed.contains(item));
+            left.join(",")
+        }
+    };
+    let normalized = definition?.kind.normalize(&value);
+    normalized.map(Some).map_err(|expected| format!("{name} must be {expected}, and is {value:?}"))
+}
+
+fn check_supported(values: &Values) -> Result<(), String> {
+    let (min, max) = (number(values, "min.compaction.lag.ms"), number(values, "max.compaction.lag.ms"));
+    if min.zip(max).is_some_and(|(min, max)| min > max) {
+        return Err("min.compaction.lag.ms must not exceed max.compaction.lag.ms".to_owned());
+    }
+    if number(values, "compression.gzip.level") == Some(0) {
+        return Err("compression.gzip.level must be -1, or from 1 to 9".to_owned());
+    }
+    if values.get("remote.storage.enable").is_some_and(|value| value == "true") {
+        return Err("remote.storage.enable must be false: tiered storage is not supported".to_owned());
+    }
+    match number(values, MESSAGE_BYTES).filter(|bytes| *bytes > KAFKA_MESSAGE_BYTES_MAX) {
+        Some(bytes) => {
+            Err(format!("{MESSAGE_BYTES} is {bytes}, and the brokers' limit is {KAFKA_MESSAGE_BYTES_MAX}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Removes stored views that contradict their fields, after the fields were changed directly.
+pub(super) fn drop_outdated(config: &mut TopicConfig) {
+    for name in VIEWS {
+        if !config.kafka_settings.contains_key(name) {
+            continue;
+        }
+        let values = explicit(config);
+        let is_current = if name == POLICY {
+            has_policy(&values, "compact") == config.compact
+                && (has_policy(&values, "delete") || !has_retention(config))
+        } else {
+            of_fields(&with_values(config, values)).get(name) == of_fields(config).get(name)
+        };
+        if !is_current {
+            config.kafka_settings.remove(name);
+        }
+    }
+}
+
+/// Removes the stored views, and returns whether brokers below [`super::EXTRAS_LEVEL`] can store the rest.
+pub(super) fn reduce_to_fields(config: &mut TopicConfig) -> bool {
+    config.kafka_settings.retain(|name, _| !VIEWS.contains(&name.as_str()));
+    config.kafka_settings.is_empty() && config.partitioner.is_default()
+}
+
+impl TopicConfig {
+    /// Returns whether the cleanup policy is `compact` without `delete`.
+    pub fn is_only_compacted(&self) -> bool {
+        self.compact && !has_policy(&explicit(self), "delete")
+    }
+
+    /// Returns whether Kafka consumers see the leader's timestamps instead of the producers'.
+    pub fn uses_append_time(&self) -> bool {
+        self.kafka_settings.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime")
+    }
+
+    /// Returns the timestamps that a Kafka producer's records may have, if the topic limits them. `now_ms` is called only then.
+    pub fn allowed_timestamps(&self, now_ms: impl FnOnce() -> i64) -> Option<RangeInclusive<i64>> {
+        let limit = |name| number(&self.kafka_settings, name).filter(|limit| *limit < i64::MAX);
+        let (before, after) =
+            (limit("message.timestamp.before.max.ms"), limit("message.timestamp.after.max.ms"));
+        let now = before.or(after).filter(|_| !self.uses_append_time()).map(|_| now_ms())?;
+        Some(
+            before.map_or(i64::MIN, |ms| now.saturating_sub(ms))
+                ..=now.saturating_add(after.unwrap_or(i64::MAX)),
+        )
+    }
+
+    /// Returns when records and tombstones may be removed by compaction.
+    pub fn compaction_timing(&self) -> Timing {
+        let (get, default) = (|name| number(&self.kafka_settings, name), Timing::default());
+        Timing {
+            tombstone_ms: get("delete.retention.ms").unwrap_or(default.tombstone_ms),
+            lag_min_ms: get("min.compaction.lag.ms").filter(|lag| *lag > 0),
+            lag_max_ms: get("max.compaction.lag.ms").filter(|lag| *lag < i64::MAX),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+use crate::wire::admin::{TopicOptions, TopicSettings};
+use proptest::prelude::*;
+
+fn set(settings: &[(&str, &str)]) -> Result<TopicConfig, String> {
+    let edits = settings.iter().map(|(name, value)| ((*name).to_owned(), Edit::Set((*value).to_owned())));
+    edited(&TopicConfig::with_copies(3, 2), false, &edits.collect())
+}
+
+fn edit(config: &TopicConfig, name: &str, edit: Edit) -> TopicConfig {
+    edited(config, false, &BTreeMap::from([(name.to_owned(), edit)])).unwrap()
+}
+
+fn views() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
+    let choices: [&[&str]; 7] = [
+        &["delete", "compact", "compact,delete", "delete,compact", ""],
+        &["-1", "0", "5"],
+        &["-7", "0", "5"],
+        &["1", "2", "3", "4"],
+        &["0", "100", "1048588"],
+        &["producer", "gzip", "lz4"],
+        &["true", "false"],
+    ];
+    let each = choices.map(|values| prop::option::of(prop::sample::select(values)));
+    each.prop_map(|values| {
+        VIEWS.into_iter().zip(values).filter_map(|(name, value)| Some((name, value?))).collect()
+    })
+}
+
+fn field_changes() -> impl Strategy<Value = TopicSettings> {
+    let limit = || prop::option::of(prop::option::of(1_u64..7));
+    let flag = || prop::option::of(any::<bool>());
+    (limit(), limit(), limit(), flag(), flag(), prop::option::of(1_u32..4)).prop_map(
+        |(retention_ms, retention_bytes, max_record_bytes, compact, unclean_election, min_isr)| {
+            TopicSettings {
+                min_isr,
+                retention_ms,
+                retention_bytes,
+                compact,
+                max_record_bytes,
+                unclean_election,
+                ..TopicSettings::default()
+            }
+        },
+    )
+}
+
+proptest! {
+    #[test]
+    fn settings_read_back_as_they_were_set_and_a_copy_of_the_topic_has_them_too(settings in views()) {
+        let config = set(&settings).unwrap();
+        let expected: Values = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        prop_assert_eq!(explicit(&config), expected);
+        let mut unchanged = config.clone();
+        drop_outdated(&mut unchanged);
+        prop_assert_eq!(&unchanged, &config);
+        let edits = crate::control::Extras::from(TopicOptions::like(&config)).edits;
+        prop_assert_eq!(edited(&TopicSettings::like(&config).settled(None, 3), false, &edits).unwrap(), config);
+    }
+
+    #[test]
+    fn after_a_change_of_fields_the_kafka_settings_mean_what_the_fields_say(
+        settings in views(), change in field_changes(),
+    ) {
+        let mut config = change.settled(Some(&set(&settings).unwrap()), 3);
+        drop_outdated(&mut config);
+        prop_assert_eq!(of_fields(&with_values(&config, explicit(&config))), of_fields(&config));
+    }
+}
+
+#[test]
+fn every_default_is_valid_and_changes_no_behavior() {
+    let defaults = describe(&TopicConfig::with_copies(3, 2));
+    let named: Vec<_> =
+        defaults.iter().map(|setting| (setting.definition.name, setting.default.as_str())).collect();
+    let config = set(&named).unwrap();
+    assert!(describe(&config).iter().all(|setting| setting.set.as_ref() == Some(&setting.default)));
+    assert_eq!((config.compaction_timing(), config.allowed_timestamps(|| 0)), (Timing::default(), None));
+    let expected = TopicConfig { max_record_bytes: Some(1 << 20), ..TopicConfig::with_copies(3, 2) };
+    assert_eq!(TopicConfig { kafka_settings: Values::new(), ..config }, expected);
+}
+
+#[test]
+fn retention_applies_only_while_the_policy_includes_delete() {
+    let compacted = set(&[(POLICY, "compact"), (RETENTION_MS, "5")]).unwrap();
+    assert_eq!((compacted.retention_ms, compacted.is_only_compacted()), (None, true));
+    let both = edit(&compacted, POLICY, Edit::Append("delete".to_owned()));
+    assert_eq!((both.compact, both.retention_ms, both.is_only_compacted()), (true, Some(5), false));
+    assert!(both.kafka_settings.is_empty(), "the fields say it all");
+    assert!(!edit(&both, RETENTION_MS, Edit::Delete).is_only_compacted());
+    assert_eq!(edit(&both, POLICY, Edit::Subtract("delete".to_owned())), compacted);
+}
+
+#[test]
+fn an_invalid_value_is_refused_with_the_name_of_its_setting() {
+    for (name, value) in [
+        ("no.such.setting", "1"),
+        (RETENTION_MS, "-2"),
+        (RETENTION_MS, "soon"),
+        (POLICY, "compact,shred"),
+        (MIN_ISR, "0"),
+        (MESSAGE_BYTES, "1048589"),
+        ("segment.bytes", "1024"),
+        ("segment.bytes", "2147483648"),
+        ("min.cleanable.dirty.ratio", "NaN"),
+        ("message.timestamp.type", "logappendtime"),
+        ("preallocate", "yes"),
+        ("remote.storage.enable", "TRUE"),
+        ("leader.replication.throttled.replicas", "0:1,*"),
+    ] {
+        assert!(set(&[(name, value)]).unwrap_err().starts_with(name), "{name}={value}");
+    }
+    set(&[("min.compaction.lag.ms", "2"), ("max.compaction.lag.ms", "1")]).unwrap_err();
+    apply(RETENTION_MS, None, &Edit::Append("1".to_owned())).unwrap_err();
+}

@@ -1,0 +1,104 @@
+//! Kafka's two kinds of timestamp: the producer's, and the time of the append.
+
+use super::{CRC_FROM, HEAD, LOG_APPEND_TIME, MAX_TIMESTAMP_AT, be, records, sign};
+use crate::record::{self, Batch, BatchError, HEADER_BYTES, crc};
+use bytes::BytesMut;
+use std::ops::RangeInclusive;
+
+/// The attributes are the first bytes that Kafka's checksum covers.
+const ATTRIBUTES_AT: usize = HEADER_BYTES + CRC_FROM;
+const FIRST_TIMESTAMP_AT: usize = HEADER_BYTES + 27;
+/// The timestamp of a record that has none.
+const NO_TIMESTAMP: i64 = -1;
+
+impl Batch {
+    /// Returns whether this is a Kafka batch whose records all have the time of its append.
+    pub fn uses_append_time(&self) -> bool {
+        self.has_kafka_header() && u16::from_be_bytes(be(&self.bytes, ATTRIBUTES_AT)) & LOG_APPEND_TIME != 0
+    }
+
+    /// Marks a Kafka batch so that [`Batch::placed`] replaces its producer's timestamps. Other batches have only the leader's.
+    #[must_use]
+    pub fn with_append_time(self) -> Self {
+        if !self.has_kafka_header() {
+            return self;
+        }
+        let mut bytes = BytesMut::from(&self.bytes[..]);
+        set_append_time(&mut bytes, self.base_timestamp_ms());
+        Self { bytes: bytes.freeze() }
+    }
+
+    /// Corrects a producer's header as Kafka does: some clients omit the greatest timestamp, which searches rely on.
+    pub(super) fn with_create_time(self, delta_max: i64) -> Self {
+        let greatest = i64::from_be_bytes(be(&self.bytes, FIRST_TIMESTAMP_AT)).wrapping_add(delta_max);
+        if greatest == self.max_producer_timestamp_ms() && !self.uses_append_time() {
+            return self;
+        }
+        let mut bytes = BytesMut::from(&self.bytes[..]);
+        set_timestamp(&mut bytes, 0, greatest);
+        Self { bytes: bytes.freeze() }
+    }
+
+    /// Returns the first timestamp of a Kafka batch that is outside a range.
+    ///
+    /// # Errors
+    /// As [`Batch::plain`].
+    pub fn timestamp_outside(&self, allowed: &RangeInclusive<i64>) -> Result<Option<i64>, BatchError> {
+        for record in records(&self.kafka_body()?, 0) {
+            let timestamp_ms = self.kafka_timestamp_ms(&record?);
+            if timestamp_ms != NO_TIMESTAMP && !allowed.contains(&timestamp_ms) {
+                return Ok(Some(timestamp_ms));
+            }
+        }
+        Ok(None)
+    }
+
+    fn has_kafka_header(&self) -> bool {
+        self.is_kafka() && self.bytes.len() >= HEADER_BYTES + HEAD
+    }
+}
+
+/// Writes the time of the append into the Kafka header of a stored batch, and updates both checksums.
+pub(in crate::record) fn set_append_time(batch: &mut [u8], timestamp_ms: i64) {
+    set_timestamp(batch, LOG_APPEND_TIME, timestamp_ms);
+}
+
+fn set_timestamp(batch: &mut [u8], kind: u16, timestamp_ms: i64) {
+    let attributes = u16::from_be_bytes(be(batch, ATTRIBUTES_AT)) & !LOG_APPEND_TIME | kind;
+    batch[ATTRIBUTES_AT..][..2].copy_from_slice(&attributes.to_be_bytes());
+    batch[HEADER_BYTES + MAX_TIMESTAMP_AT..][..8].copy_from_slice(&timestamp_ms.to_be_bytes());
+    sign(&mut batch[HEADER_BYTES..]);
+    let sum = crc(&batch[record::CRC_FROM..]);
+    batch[36..40].copy_from_slice(&sum.to_le_bytes());
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::ids::LeaderEpoch;
+    use crate::record::{BatchBuilder, ValueKind};
+
+    #[test]
+    fn only_a_marked_batch_gets_the_time_of_its_append_and_its_checksums_stay_valid() {
+        let mut builder = BatchBuilder::new();
+        builder.push(None, b"", ValueKind::Json, b"1");
+        let sent = builder.build(0, LeaderEpoch(0), 50).unwrap().to_kafka().unwrap();
+        let batch = Batch::of_kafka(&sent).unwrap().0;
+        for kind in [0, LOG_APPEND_TIME] {
+            let mut wrong = batch.bytes().to_vec();
+            set_timestamp(&mut wrong, kind, -1);
+            assert_eq!(Batch::of_kafka(&wrong[HEADER_BYTES..]).unwrap().0, batch, "the header is corrected");
+        }
+        assert_eq!(
+            [50..=60, 51..=60].map(|range| batch.timestamp_outside(&range).unwrap()),
+            [None, Some(50)]
+        );
+        for (batch, expected) in [(batch.clone(), 50), (batch.with_append_time(), 900)] {
+            let stored = Batch::decode(batch.placed(7, LeaderEpoch(1), 900).bytes().clone()).unwrap();
+            stored.check_kafka().unwrap();
+            assert_eq!(stored.kafka_forms(7..8).unwrap()[0].1.timestamp_ms, expected);
+            assert_eq!(stored.max_producer_timestamp_ms(), expected);
+        }
+    }
+}
