@@ -429,6 +429,11 @@ impl Principal {
         self.lists(|rights| rights.allow(Action::Read, What::Group(group)).is_some())
     }
 
+    /// Returns whether [`Principal::may`] would succeed.
+    pub(crate) fn holds(&self, action: Action, what: What<'_>) -> bool {
+        self.lists(|rights| rights.allow(action, what).is_some())
+    }
+
     /// Unlike [`Principal::check`] this logs nothing: leaving an entry out of a list is no refusal.
     fn lists(&self, shown: impl Fn(&Rights) -> bool) -> bool {
         match self {

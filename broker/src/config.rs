@@ -57,6 +57,9 @@ pub struct Args {
     /// --kafka-outside-port, for use with kubectl port-forward].
     #[arg(long, env = "PUBSUB_KAFKA_OUTSIDE_ADVERTISED")]
     kafka_outside_advertised: Option<String>,
+    /// Create a missing topic when a Kafka client that may manage it asks for its metadata.
+    #[arg(long, env = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS")]
+    kafka_auto_create_topics: bool,
     /// Advertised URL of the client listener [default: http://HOST:PORT].
     #[arg(long, env = "BROKER_API_BASE")]
     api_base: Option<String>,
@@ -178,6 +181,8 @@ pub struct Config {
     pub kafka_outside_addr: Option<(IpAddr, u16)>,
     /// That address; `None`: the port on the client's own machine.
     pub kafka_outside_advertised: Option<String>,
+    /// Whether Kafka clients create topics by asking for them.
+    pub kafka_auto_create_topics: bool,
     /// URL of the client listener; `None`: made from the bound address.
     pub api_base: Option<String>,
     /// URL of the peer listener; `None`: made from the bound address.
@@ -267,6 +272,7 @@ impl Args {
             probe_addr: self.probe_port.map(|port| (self.http_host, port)),
             kafka_addr: self.kafka_port.map(|port| (self.http_host, port)),
             kafka_if_free: self.kafka_if_free,
+            kafka_auto_create_topics: self.kafka_auto_create_topics,
             kafka_advertised: self.kafka_advertised.filter(|address| !address.is_empty()),
             kafka_outside_addr: self.kafka_outside_port.map(|port| (self.http_host, port)),
             kafka_outside_advertised: self.kafka_outside_advertised.filter(|address| !address.is_empty()),

@@ -1,12 +1,12 @@
 //! The listener for programs that speak Kafka's protocol: the same topics and records as for everybody else.
 
 mod admin;
-
 pub(crate) mod fetch;
 mod frames;
 mod groups;
 mod log_dirs;
 mod metadata;
+pub(crate) mod offsets;
 mod outbox;
 pub(crate) mod outside;
 mod produce;
@@ -36,7 +36,6 @@ use pubsub_core::memory::PIECE_BYTES;
 use pubsub_core::record::{LARGE_KAFKA_LEVEL, Producer};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -61,11 +60,13 @@ pub(crate) struct Kafka {
     started: Instant,
     /// What clients take for the only broker, where they reach one address only.
     outside: Option<Node>,
+    /// Whether `Metadata` requests create the topics that they name.
+    auto_creates_topics: bool,
 }
 
 impl Kafka {
-    pub(crate) fn new(service: Service) -> Self {
-        Self { service, started: Instant::now(), outside: None }
+    pub(crate) fn new(service: Service, auto_creates_topics: bool) -> Self {
+        Self { service, started: Instant::now(), outside: None, auto_creates_topics }
     }
 
     /// Returns the listener for clients that reach only the address of `node`.
@@ -120,6 +121,10 @@ enum Ended {
     Undecided,
     #[error("the client is not authenticated: use SASL PLAIN with a token as the password")]
     Unknown,
+    #[error("authentication failed: {0}")]
+    LoginFailed(Denied),
+    #[error("this broker has not joined the cluster yet")]
+    NotJoined,
     #[error("records with acks=0 were not stored: {0}")]
     NotStored(String),
     #[error("the connection was lost")]
@@ -143,14 +148,16 @@ struct Conversation {
     cx: Context,
     /// When the connection is closed unless it has authenticated; `None` once it has, or if it need not.
     login_deadline: Option<tokio::time::Instant>,
+    /// Whether the next frame is a SASL message and not a request.
+    expects_raw_sasl: bool,
     /// What the client calls itself.
     client: String,
     /// Outside: what tells when the records that came last for a partition have their answer, and of which batch the producer must
     /// send again first.
     lines: HashMap<TopicPartition, oneshot::Receiver<Option<Producer>>>,
     producing: Producing,
-    /// Whether the client has been a group's member on this connection.
-    is_member: Arc<AtomicBool>,
+    /// What the connection has done in a group.
+    member: Arc<groups::MemberState>,
 }
 
 impl Conversation {
@@ -163,10 +170,11 @@ impl Conversation {
             kafka,
             cx,
             login_deadline,
+            expects_raw_sasl: false,
             client: String::new(),
             lines: HashMap::new(),
             producing: Producing::default(),
-            is_member: Arc::default(),
+            member: Arc::default(),
         };
         match conversation.converse(stream, &connection).await {
             Ok(()) | Err(Ended::Broken(_) | Ended::Frame(FrameError::Broken(_))) => {}
@@ -230,6 +238,9 @@ impl Conversation {
 
     /// Does what must be done in the order of requests, and returns the rest as a future.
     async fn begin(&mut self, frame: &[u8]) -> Result<Reply, Ended> {
+        if std::mem::take(&mut self.expects_raw_sasl) {
+            return self.authenticate_raw(frame).map(Either::Left);
+        }
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
                 let refuse = |to: &mut Writer| answers::api_versions(to, 0, Code::UnsupportedVersion);
@@ -246,7 +257,7 @@ impl Conversation {
         let request = &mut request;
         let answer = match head.api {
             Api::ApiVersions => now(to, |to| answers::api_versions(to, v, Code::None)),
-            Api::SaslHandshake => sasl::handshake(requests::sasl_handshake(request)?, to),
+            Api::SaslHandshake => self.handshake(requests::sasl_handshake(request)?, to, v),
             Api::SaslAuthenticate => self.authenticate(requests::sasl_token(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
             Api::Metadata => self.metadata(request, to, v).await?,

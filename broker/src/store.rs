@@ -25,6 +25,7 @@ mod migrate;
 mod numbers;
 mod parts;
 mod producers;
+mod queries;
 mod reader;
 mod recover;
 mod retention;

@@ -227,6 +227,8 @@ tls:
 kafka:
   # Serve the Kafka protocol on port 9092.
   enabled: false
+  # Create a missing topic when a Kafka client that may manage it asks for its metadata.
+  autoCreateTopics: false
   # A separate Service, whose name ends in -kafka, for clients that can reach only one address, such as those outside the cluster.
   outside:
     # Create this Service, on port 9095.

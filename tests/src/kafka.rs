@@ -1,6 +1,6 @@
 //! A minimal Kafka client that sends exactly the requests a test asks for, including those that client libraries never send.
 //!
-//! It uses the versions of each API that have no tagged fields.
+//! Except for [`Connection::call_any`], it uses the versions of each API that have no tagged fields.
 
 pub mod batch;
 
@@ -86,6 +86,24 @@ impl Connection {
         self.receive().await
     }
 
+    /// As [`Connection::call`], in any version. In a [flexible](is_flexible) one, `body` writes compact lengths, and must end each
+    /// structure with [`Writer::tags`], the request included.
+    pub async fn call_any(
+        &mut self,
+        api: Api,
+        version: i16,
+        body: impl FnOnce(&mut Writer) -> &mut Writer,
+    ) -> anyhow::Result<Bytes> {
+        let flexible = is_flexible(api, version);
+        let mut to = Writer::answer(0, flexible, flexible);
+        body(&mut to);
+        // Without the length and the correlation id, this is the header's tagged fields and the body.
+        let encoded = to.finish().split_off(8);
+        let response =
+            self.call(api, version, |to| encoded.iter().fold(to, |to, byte| to.i8(byte.cast_signed())));
+        Ok(response.await?.split_off(usize::from(flexible && api != Api::ApiVersions)))
+    }
+
     /// Returns whether the broker closes the connection in time, without sending anything more.
     pub async fn is_closed_within(&mut self, timeout: Duration) -> bool {
         matches!(tokio::time::timeout(timeout, self.stream.read(&mut [0])).await, Ok(Ok(0) | Err(_)))
@@ -161,6 +179,11 @@ impl Connection {
             next = end;
         }
     }
+}
+
+/// Returns whether a version of an API has compact lengths and tagged fields.
+pub fn is_flexible(api: Api, version: i16) -> bool {
+    Api::ALL.into_iter().any(|(known, _, _, first_flexible)| known == api && version >= first_flexible)
 }
 
 /// Skips the list lengths, topic name and index that precede the fields of a response's first partition.

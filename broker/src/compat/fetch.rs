@@ -1,7 +1,8 @@
 //! Brokers of 0.2.0 read plain batches through the HTTP route of one partition, and stored ones through Kafka's requests.
 
 use super::{records, send};
-use crate::kafka::fetch::{fetched, listed};
+use crate::kafka::fetch::fetched;
+use crate::kafka::offsets::listed;
 use crate::peer::link::{LinkError, Links};
 use crate::service::Service;
 use crate::service::context::SYSTEM;
@@ -13,8 +14,8 @@ use futures::future::{select_all, try_join_all};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::kafka::Code;
-use pubsub_core::kafka::answers::Fetched;
-use pubsub_core::kafka::requests::FetchFrom;
+use pubsub_core::kafka::answers::{Fetched, Listed};
+use pubsub_core::kafka::requests::{FetchFrom, ListOffset};
 use pubsub_core::peer::{Fetch, FetchPartition, PageHead};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{
@@ -139,6 +140,9 @@ fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
     Some((index, Ok(head), body.into()))
 }
 
+/// The newest version that 0.2.0 offers.
+const LIST_OFFSETS_VERSION: i16 = 7;
+
 /// Serves what a broker of 0.2.0 asks for its Kafka clients, whom it has authorized.
 pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
     let image = service.cluster_layer().image();
@@ -147,11 +151,17 @@ pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
         KafkaRequest::Fetch { wanted, bytes_max, wait_ms } => {
             let topics: Vec<Topic> = wanted.iter().filter_map(|(at, _)| topic(*at)).collect();
             let until = Instant::now() + Duration::from_millis(wait_ms);
-            write_fetched(&fetched(service, &SYSTEM, (&topics, &wanted), bytes_max, until, true).await.0)
+            write_fetched(&fetched(service, &SYSTEM, (&topics, &wanted), (1, bytes_max), until, true).await.0)
         }
-        KafkaRequest::ListOffset(at, time) => {
+        KafkaRequest::ListOffset(at, timestamp) => {
             let found = topic(at).map(|topic| (topic, at)).ok_or(Code::NotLeaderOrFollower);
-            serde_json::to_vec(&listed(service, &SYSTEM, found, time, true).await).expect("plain data")
+            let asked = ListOffset { leader_epoch: -1, timestamp };
+            let listed = match listed(service, &SYSTEM, found, (asked, LIST_OFFSETS_VERSION), true).await {
+                // It does not know that code.
+                Listed { code: Code::OffsetNotAvailable, .. } => Listed::nothing(Code::LeaderNotAvailable),
+                listed => listed,
+            };
+            serde_json::to_vec(&listed).expect("plain data")
         }
     }
 }

@@ -1,31 +1,72 @@
-//! Where brokers and leaders are.
+//! `Metadata`: the brokers, topics and leaders, and the creation of topics that clients ask about.
 
-use super::{Begun, Conversation, Kafka, now, outside, topic_code};
+use super::{Begun, Conversation, Ended, Kafka, deferred, now, outside, topic_code};
+use crate::service::context::Context;
 use pubsub_core::control::image::{Image, PartitionEntry, TopicEntry};
-use pubsub_core::ids::{BrokerId, TopicId};
+use pubsub_core::ids::{BrokerId, TopicId, TopicName};
+use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{Metadata, Node, PartitionMetadata, TopicMetadata};
 use pubsub_core::kafka::codec::{Reader, Writer};
-use pubsub_core::kafka::{Code, requests};
+use pubsub_core::kafka::requests::{self, MetadataOptions, WantedTopics};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use uuid::Uuid;
 
-fn number(id: BrokerId) -> i32 {
-    i32::try_from(id.0).unwrap_or(i32::MAX)
-}
-
-fn numbers(ids: &[BrokerId]) -> Vec<i32> {
-    ids.iter().copied().map(number).collect()
-}
-
-/// How long after its start a broker waits for what others say of themselves, before it tells less.
+/// How long after its start a broker waits to learn the other brokers' addresses.
 const LEARN_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
+/// Kafka's ACL operations, as bits of the authorized operations.
+const READ: i32 = 1 << 3;
+const WRITE: i32 = 1 << 4;
+const CREATE: i32 = 1 << 5;
+const DELETE: i32 = 1 << 6;
+const ALTER: i32 = 1 << 7;
+const DESCRIBE: i32 = 1 << 8;
+const CLUSTER_ACTION: i32 = 1 << 9;
+const DESCRIBE_CONFIGS: i32 = 1 << 10;
+const ALTER_CONFIGS: i32 = 1 << 11;
+const IDEMPOTENT_WRITE: i32 = 1 << 12;
+
+/// Brokers by their ids.
+type Nodes = BTreeMap<BrokerId, Node>;
+
+impl Conversation {
+    /// Describes topics, and the brokers that have a Kafka port.
+    pub(super) async fn metadata(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        self.kafka.know_all().await;
+        let (wanted, options) = requests::metadata(request, v)?;
+        // An empty response would tell the client that there are no topics. It tries another broker instead.
+        let image = self.kafka.service.image().await.map_err(|_| Ended::NotJoined)?;
+        let missing = match &wanted {
+            WantedTopics::Names(names) if self.kafka.creates(options) => {
+                let creatable = names.iter().filter_map(|name| creatable(name));
+                creatable.filter(|name| image.topic_by_name(name).is_none()).collect()
+            }
+            WantedTopics::Names(_) | WantedTopics::Ids(_) | WantedTopics::All => Vec::new(),
+        };
+        if missing.is_empty() {
+            return Ok(now(to, |to| self.kafka.describe(&self.cx, &image, &wanted, options).write(to, v)));
+        }
+        let (kafka, cx) = (self.kafka.clone(), self.cx.clone());
+        Ok(deferred(async move {
+            kafka.service.auto_create_topics(&cx, missing).await;
+            let image = kafka.service.current_image().unwrap_or(image);
+            kafka.describe(&cx, &image, &wanted, options).write(&mut to, v);
+            to
+        }))
+    }
+
+    /// Returns the live brokers whose address for Kafka clients is known.
+    pub(super) fn nodes(&self) -> Nodes {
+        self.kafka.nodes(false)
+    }
+}
+
 impl Kafka {
-    /// Waits, soon after the start, until it is known where all live brokers speak Kafka's protocol: a client that is told of one
-    /// alone is lost with it.
-    async fn know_all(&self) {
+    /// Waits, soon after the start, until the Kafka addresses of all live brokers are known: a client that learns of only one
+    /// broker cannot fail over.
+    pub(super) async fn know_all(&self) {
         while self.started.elapsed() < LEARN_WITHIN && !self.knows_all() {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
@@ -37,84 +78,142 @@ impl Kafka {
             .current_image()
             .is_some_and(|image| image.live_brokers().all(|id| known.contains_key(&id)))
     }
-}
 
-impl Conversation {
-    /// Describes topics, and the brokers that speak Kafka.
-    pub(super) async fn metadata(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
-        self.kafka.know_all().await;
-        let wanted = requests::metadata(request, v)?;
-        let nodes = self.nodes();
-        let image = self.kafka.service.current_image();
-        let controller = image.as_ref().and(self.kafka.service.controller());
-        let topics = match (&image, wanted) {
-            (None, _) => Vec::new(),
-            (Some(image), None) => self
-                .cx
-                .listed_topics(image, false)
-                .map(|(id, entry)| described(image, &nodes, id, entry))
-                .collect(),
-            (Some(image), Some(names)) => {
-                names.into_iter().map(|name| self.named(image, &nodes, name)).collect()
+    /// Returns the brokers whose address for Kafka clients is known.
+    pub(super) fn nodes(&self, include_fenced: bool) -> Nodes {
+        let image = self.service.current_image();
+        let is_alive = |id: BrokerId| image.as_ref().is_some_and(|image| image.is_alive(id));
+        let known = self.service.kafka_addresses();
+        // Clients need at least one broker to ask again.
+        let has_live = known.keys().copied().any(is_alive);
+        let is_listed = |id| include_fenced || is_alive(id) || (!has_live && id == self.service.id);
+        let node = |(id, address): (BrokerId, String)| {
+            let rack = image.as_ref().and_then(|image| image.brokers.get(&id)?.zone.clone());
+            Some((id, Node { rack, ..outside::parse_node(number(id), &address)? }))
+        };
+        known.into_iter().filter(|(id, _)| is_listed(*id)).filter_map(node).collect()
+    }
+
+    /// Returns the broker that clients are to send changes to. It must be one that they can reach, and any broker forwards them.
+    pub(super) fn controller_among(&self, nodes: &Nodes) -> i32 {
+        let mut choices = self.service.controller().into_iter().chain([self.service.id]);
+        choices.find(|id| nodes.contains_key(id)).or_else(|| nodes.keys().next().copied()).map_or(-1, number)
+    }
+
+    fn creates(&self, options: MetadataOptions) -> bool {
+        self.auto_creates_topics && options.allows_creation
+    }
+
+    fn describe(
+        &self,
+        cx: &Context,
+        image: &Image,
+        wanted: &WantedTopics,
+        options: MetadataOptions,
+    ) -> Metadata {
+        let nodes = self.nodes(false);
+        let found = |id, entry: &TopicEntry| TopicMetadata {
+            operations: options.topic_operations.then(|| topic_operations(cx, entry.name.as_str())),
+            ..described(image, &nodes, id, entry)
+        };
+        let by_name = |name: &String| match self.service.topic_to_describe(cx, name) {
+            Ok(topic) => found(topic.id, &topic.entry),
+            Err(error) => {
+                let code = match topic_code(&error) {
+                    Code::UnknownTopicOrPartition => self.missing_code(cx, name, options),
+                    Code::NotLeaderOrFollower => Code::LeaderNotAvailable,
+                    code => code,
+                };
+                TopicMetadata::failed(code, Some(name.clone()), Uuid::nil())
             }
         };
-        let mut described = Metadata {
+        let by_id = |id: &Uuid| match self.service.topic_to_describe_by_id(cx, TopicId(*id)) {
+            Ok(topic) => found(topic.id, &topic.entry),
+            Err(error) => {
+                let code = match topic_code(&error) {
+                    Code::UnknownTopicOrPartition => Code::UnknownTopicId,
+                    Code::NotLeaderOrFollower => Code::LeaderNotAvailable,
+                    code => code,
+                };
+                TopicMetadata::failed(code, None, *id)
+            }
+        };
+        let topics = match wanted {
+            WantedTopics::All => cx.listed_topics(image, false).map(|(id, entry)| found(id, entry)).collect(),
+            WantedTopics::Names(names) => names.iter().map(by_name).collect(),
+            WantedTopics::Ids(ids) => ids.iter().map(by_id).collect(),
+        };
+        let mut metadata = Metadata {
+            controller: self.controller_among(&nodes),
             nodes: nodes.into_values().collect(),
-            cluster: image.map(|image| image.cluster_id.to_string()).unwrap_or_default(),
-            controller: controller.map_or(-1, number),
+            cluster: image.cluster_id.to_string(),
             topics,
+            operations: options.cluster_operations.then(|| cluster_operations(cx)),
         };
-        if let Some(node) = &self.kafka.outside {
-            outside::as_only(node, &mut described);
+        if let Some(node) = &self.outside {
+            outside::as_only(node, &mut metadata);
         }
-        Ok(now(to, |to| described.write(to, v)))
+        metadata
     }
 
-    /// Returns the brokers whose address for Kafka's clients is known.
-    pub(super) fn nodes(&self) -> BTreeMap<BrokerId, Node> {
-        let known = self.kafka.service.kafka_addresses();
-        known
-            .into_iter()
-            .filter_map(|(id, address)| Some((id, outside::parse_node(number(id), &address)?)))
-            .collect()
-    }
-
-    fn named(&self, image: &Image, nodes: &BTreeMap<BrokerId, Node>, name: &str) -> TopicMetadata {
-        let missing = |code| TopicMetadata {
-            code,
-            name: name.to_owned(),
-            id: Uuid::nil(),
-            internal: false,
-            partitions: Vec::new(),
-        };
-        match self.kafka.service.topic_to_describe(&self.cx, name) {
-            Ok(topic) => described(image, nodes, topic.id, &topic.entry),
-            Err(error) => missing(topic_code(&error)),
+    /// Returns why a topic that the caller may know of does not exist.
+    fn missing_code(&self, cx: &Context, name: &str, options: MetadataOptions) -> Code {
+        if TopicName::try_from(name).is_err() {
+            Code::InvalidTopic
+        } else if self.creates(options) && creatable(name).is_some() && !cx.topic_permissions(name).manage {
+            Code::TopicAuthorizationFailed
+        } else {
+            Code::UnknownTopicOrPartition
         }
     }
 }
 
-fn described(
-    image: &Image,
-    nodes: &BTreeMap<BrokerId, Node>,
-    id: TopicId,
-    entry: &TopicEntry,
-) -> TopicMetadata {
+fn creatable(name: &str) -> Option<TopicName> {
+    TopicName::try_from(name).ok().filter(|name| !name.is_internal())
+}
+
+/// Returns the authorized operations on a topic that the caller may describe.
+fn topic_operations(cx: &Context, name: &str) -> i32 {
+    let granted = cx.topic_permissions(name);
+    let by_grant = [
+        (granted.read, READ),
+        (granted.publish, WRITE),
+        (granted.manage, CREATE | DELETE | ALTER | ALTER_CONFIGS),
+    ];
+    by_grant
+        .into_iter()
+        .filter(|(has, _)| *has)
+        .fold(DESCRIBE | DESCRIBE_CONFIGS, |all, (_, bits)| all | bits)
+}
+
+/// Returns the authorized operations on the cluster.
+pub(super) fn cluster_operations(cx: &Context) -> i32 {
+    let of_managers = CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION;
+    DESCRIBE | DESCRIBE_CONFIGS | IDEMPOTENT_WRITE | if cx.is_cluster_manager() { of_managers } else { 0 }
+}
+
+fn described(image: &Image, nodes: &Nodes, id: TopicId, entry: &TopicEntry) -> TopicMetadata {
+    let is_online = |id: &BrokerId| image.is_alive(*id) && nodes.contains_key(id);
     let partition = |entry: &PartitionEntry| {
-        let leader = entry.leader.filter(|leader| image.is_alive(*leader) && nodes.contains_key(leader));
+        let leader = entry.leader.filter(is_online);
         PartitionMetadata {
             code: if leader.is_some() { Code::None } else { Code::LeaderNotAvailable },
             leader: leader.map_or(-1, number),
             leader_epoch: i32::try_from(entry.leader_epoch.0).unwrap_or(i32::MAX),
-            replicas: numbers(&entry.replicas),
-            isr: numbers(&entry.isr),
+            replicas: entry.replicas.iter().copied().map(number).collect(),
+            isr: entry.isr.iter().copied().map(number).collect(),
+            offline: entry.replicas.iter().copied().filter(|id| !is_online(id)).map(number).collect(),
         }
     };
     TopicMetadata {
         code: Code::None,
-        name: entry.name.to_string(),
+        name: Some(entry.name.to_string()),
         id: id.0,
-        internal: false,
         partitions: entry.partitions.iter().map(partition).collect(),
+        operations: None,
     }
+}
+
+fn number(id: BrokerId) -> i32 {
+    i32::try_from(id.0).unwrap_or(i32::MAX)
 }

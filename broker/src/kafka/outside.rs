@@ -35,6 +35,7 @@ pub(super) fn as_only(node: &Node, described: &mut Metadata) {
             leader_epoch: -1,
             replicas: vec![ID],
             isr: vec![ID],
+            offline: Vec::new(),
         };
     }
 }
@@ -90,7 +91,7 @@ impl Conversation {
 pub(super) fn parse_node(id: i32, address: &str) -> Option<Node> {
     let (host, port) = address.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']).to_owned();
-    Some(Node { id, host, port: port.parse().ok()? }).filter(|node| !node.host.is_empty())
+    Some(Node { id, host, port: port.parse().ok()?, rack: None }).filter(|node| !node.host.is_empty())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::{Answer, Begun, Conversation, Ended, now};
 use crate::auth::Denied;
 use crate::service::error::ServiceError;
 use pubsub_core::kafka::codec::Writer;
-use pubsub_core::kafka::{Code, answers};
+use pubsub_core::kafka::{Code, answers, requests};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -18,32 +18,41 @@ pub(super) fn login_deadline() -> Instant {
     Instant::now() + LOGIN_TIMEOUT
 }
 
-/// Says how somebody may tell who he is.
-pub(super) fn handshake(wanted: &str, to: Writer) -> Answer {
-    let known = [PLAIN, OAUTHBEARER].contains(&wanted);
-    let code = if known { Code::None } else { Code::UnsupportedSaslMechanism };
-    now(to, |to| answers::sasl_handshake(to, code, &[PLAIN, OAUTHBEARER]))
-}
-
 impl Conversation {
-    /// Takes what a client says to be let in. Clients do it again before their time is over.
+    /// Accepts or refuses a mechanism. After version 0, the client's next frame is its SASL message without a request header.
+    pub(super) fn handshake(&mut self, wanted: &str, to: Writer, v: i16) -> Answer {
+        let known = [PLAIN, OAUTHBEARER].contains(&wanted);
+        self.expects_raw_sasl = known && v == 0;
+        let code = if known { Code::None } else { Code::UnsupportedSaslMechanism };
+        now(to, |to| answers::sasl_handshake(to, code, &[PLAIN, OAUTHBEARER]))
+    }
+
+    /// Serves `SaslAuthenticate`. Clients send it again before their token expires.
     ///
     /// # Errors
     /// [`Ended::Undecided`] while the token can't be checked: SASL has no error that clients retry.
     pub(super) fn authenticate(&mut self, token: Option<&str>, to: Writer, v: i16) -> Begun {
+        match self.log_in(token) {
+            Ok(()) => Ok(now(to, |to| answers::sasl_authenticate(to, v, Ok(self.cx.principal.left_ms())))),
+            Err(Denied::Undecided) => Err(Ended::Undecided),
+            Err(denied) => Ok(now(to, |to| answers::sasl_authenticate(to, v, Err(&denied.to_string())))),
+        }
+    }
+
+    /// Serves the SASL message that follows `SaslHandshake` version 0. An empty frame reports success.
+    ///
+    /// # Errors
+    /// [`Ended::LoginFailed`]: closing the connection is the only way to refuse it.
+    pub(super) fn authenticate_raw(&mut self, message: &[u8]) -> Begun {
+        self.log_in(requests::token_in(message)).map_err(Ended::LoginFailed)?;
+        Ok(now(Writer::bare(), |to| _ = to.i32(0)))
+    }
+
+    fn log_in(&mut self, token: Option<&str>) -> Result<(), Denied> {
         self.cx.principal = self.kafka.service.access().who(token, self.cx.via);
         let known = self.cx.principal.is_known();
         self.cx.audit("login", "cluster", known.clone().err().map(ServiceError::from).as_ref());
-        match known {
-            Ok(()) => {
-                self.login_deadline = None;
-                Ok(now(to, |to| answers::sasl_authenticate(to, v, Ok(self.cx.principal.left_ms()))))
-            }
-            Err(Denied::Undecided) => Err(Ended::Undecided),
-            Err(denied) => {
-                self.login_deadline.get_or_insert_with(login_deadline);
-                Ok(now(to, |to| answers::sasl_authenticate(to, v, Err(&denied.to_string()))))
-            }
-        }
+        self.login_deadline = known.is_err().then(|| self.login_deadline.unwrap_or_else(login_deadline));
+        known
     }
 }

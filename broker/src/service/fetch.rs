@@ -1,12 +1,13 @@
 //! Reading committed records, for all protocols: who reads what, and which replicas may serve it.
 
+mod minimum;
 mod replica;
 pub(crate) mod rotation;
 
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, past_the_end, unavailable};
-use crate::service::page::Page;
+use crate::service::page::{Indexed, Page};
 use crate::service::topics::Topic;
 use bytes::Bytes;
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -16,6 +17,7 @@ use pubsub_core::peer::{Fetch, FetchedPartition, PageHead, Request};
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a reader looks for a replica that serves it.
@@ -148,6 +150,14 @@ impl<'a> Reading<'a> {
 }
 
 impl Service {
+    /// Returns a cached page with a record, unless this broker knows that the log has changed there.
+    pub(crate) fn current_page(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
+        let page = self.pages.find(place, offset)?;
+        let is_same_leader = self.broker.image()?.partition(place)?.leader_epoch == page.leader_epoch;
+        let is_trimmed = self.broker.view(place).is_some_and(|view| view.borrow().log_start > offset);
+        (is_same_leader && !is_trimmed).then_some(page)
+    }
+
     /// Reads from one broker's replicas. `has_responded` says that it did so a moment ago.
     async fn fetch_at(&self, replica: BrokerId, fetch: Fetch, has_responded: bool) -> Fetched {
         if replica == self.id {

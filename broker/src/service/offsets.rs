@@ -9,18 +9,34 @@ use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::partition::{Epochs, ReplicaView};
 use pubsub_core::peer::{Request, Start};
+use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
 use pubsub_core::wire::internal::PartitionEnds;
 use pubsub_core::wire::moment::{Unit, time_meant};
+use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long another broker may take to say what a start means.
 const WITHIN: Duration = Duration::from_millis(2_000);
+/// How long another broker may take to search by timestamps.
+const SEARCH_WITHIN: Duration = Duration::from_secs(20);
 /// Pause before replicas are asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// What a parameter that holds a start takes, for whoever gave something else.
 const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 3339 time such as \
     2026-05-01T09:00:00Z";
+
+/// A partition as its leader has it. Only a caller who may read the partition gets one.
+pub(crate) struct LeaderView {
+    leader: BrokerId,
+    ends: PartitionEnds,
+}
+
+impl LeaderView {
+    pub(crate) fn ends(&self) -> PartitionEnds {
+        self.ends
+    }
+}
 
 /// Reads a start.
 ///
@@ -123,42 +139,105 @@ impl Service {
         Ok(if Some(page.replica) == leader { page.log_end } else { page.high_watermark })
     }
 
-    /// Returns a partition's watermarks as its leader has them, and the first committed record that is not older than `since_ms`.
+    /// Returns where this broker's replica of a partition begins, if it has one.
+    pub(crate) fn log_start_here(&self, at: TopicPartition) -> Option<Offset> {
+        self.broker.view(at).map(|view| view.borrow().log_start)
+    }
+
+    /// Returns a partition's watermarks as its leader has them.
     ///
     /// # Errors
     /// 401 or 403; 503 if the leader does not respond, or with `only_here` if it is another broker.
-    pub(crate) async fn leader_offsets(
+    pub(crate) async fn leader_view(
         &self,
         cx: &Context,
         topic: &Topic,
         at: TopicPartition,
-        since_ms: Option<i64>,
         only_here: bool,
-    ) -> ServiceResult<(PartitionEnds, Option<Offset>)> {
+    ) -> ServiceResult<LeaderView> {
         cx.may_consume(topic.name.as_str(), None)?;
         let leader = self.leader(at).filter(|_| !only_here).unwrap_or(self.id);
         let ends = self.broker.ends().at_leader(leader, at).await.ok_or_else(|| nobody(at.partition))?;
-        let Some(ms) = since_ms else { return Ok((ends, None)) };
-        let first = self.offset_at(leader, at, Start::Timestamp(ms)).await?;
-        Ok((ends, Some(first).filter(|first| *first < ends.high_watermark)))
+        Ok(LeaderView { leader, ends })
     }
 
-    /// Returns the newest leader epoch that is not above the given one, and where its records end. Without one, it returns the
-    /// given epoch and the log's start, as Kafka does: a client that is told of no epoch resets its offset, and may skip records.
+    /// Searches the committed records by the timestamps that Kafka clients see.
     ///
     /// # Errors
-    /// 401 or 403; 503 unless this broker leads the partition.
+    /// 503 if the replica does not respond, 500 if it can't be read.
+    pub(crate) async fn search_time(
+        &self,
+        view: &LeaderView,
+        query: TimeQuery,
+    ) -> ServiceResult<Option<Timestamped>> {
+        let (at, offsets) = (view.ends.partition, view.ends.log_start..view.ends.high_watermark);
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let is_here = self.broker.online_view(at).is_some_and(|here| here.high_watermark >= offsets.end);
+        match is_here || view.leader == self.id {
+            true => self.search_time_here(at, offsets, query).await,
+            false => {
+                self.query_peer(view.leader, &Request::SearchTime(at, offsets, query), SEARCH_WITHIN).await
+            }
+        }
+    }
+
+    /// As [`Service::search_time`], among offsets that this broker's replica has committed.
+    pub(super) async fn search_time_here(
+        &self,
+        at: TopicPartition,
+        offsets: Range<Offset>,
+        query: TimeQuery,
+    ) -> ServiceResult<Option<Timestamped>> {
+        let here = self.broker.online_view(at).filter(|here| here.high_watermark >= offsets.end);
+        here.ok_or_else(|| nobody(at.partition))?;
+        self.broker.inner.store.search_time(at, offsets, query).await.map_err(|error| unreadable(&error))
+    }
+
+    /// Returns the leader epoch of a partition's first record, or the current one if it is empty.
+    ///
+    /// # Errors
+    /// As [`Service::search_time`].
+    pub(crate) async fn first_epoch(&self, view: &LeaderView) -> ServiceResult<LeaderEpoch> {
+        let PartitionEnds { leader_epoch, log_start, acked_end, .. } = view.ends;
+        if log_start >= acked_end {
+            return Ok(leader_epoch);
+        }
+        let first = self.epoch_starts(view).await?.into_iter().rfind(|(_, start)| *start <= log_start);
+        Ok(first.map_or(leader_epoch, |(epoch, _)| epoch))
+    }
+
+    /// Returns the newest leader epoch that is not above the given one, and where its records end; `None` for a future epoch.
+    /// If all records are newer, it returns the given epoch and the log's start, as Kafka does: a client that gets no epoch resets
+    /// its offset, and may skip records.
+    ///
+    /// # Errors
+    /// As [`Service::search_time`].
     pub(crate) async fn epoch_end(
         &self,
-        cx: &Context,
-        topic: &Topic,
-        at: TopicPartition,
+        view: &LeaderView,
         epoch: LeaderEpoch,
-    ) -> ServiceResult<(LeaderEpoch, Offset)> {
-        let (ends, _) = self.leader_offsets(cx, topic, at, None, true).await?;
-        let starts = self.broker.inner.store.epochs(at).await.map_err(|error| unreadable(&error))?;
+    ) -> ServiceResult<Option<(LeaderEpoch, Offset)>> {
         // A new leader's high watermark may be below what its predecessor delivered, which would look like a truncation.
-        Ok(Epochs::new(starts).newest_up_to(epoch, ends.acked_end).unwrap_or((epoch, ends.log_start)))
+        let PartitionEnds { leader_epoch, log_start, acked_end, .. } = view.ends;
+        if epoch >= leader_epoch {
+            return Ok((epoch == leader_epoch).then_some((epoch, acked_end)));
+        }
+        let epochs = Epochs::new(self.epoch_starts(view).await?);
+        Ok(Some(epochs.newest_up_to(epoch, acked_end).unwrap_or((epoch, log_start))))
+    }
+
+    async fn epoch_starts(&self, view: &LeaderView) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
+        match view.leader == self.id {
+            true => self.epochs_here(view.ends.partition).await,
+            false => self.query_peer(view.leader, &Request::ListEpochs(view.ends.partition), WITHIN).await,
+        }
+    }
+
+    /// Returns where each leader epoch begins in this broker's replica.
+    pub(super) async fn epochs_here(&self, at: TopicPartition) -> ServiceResult<Vec<(LeaderEpoch, Offset)>> {
+        self.broker.inner.store.epochs(at).await.map_err(|error| unreadable(&error))
     }
 
     async fn offset_at(&self, replica: BrokerId, at: TopicPartition, start: Start) -> ServiceResult<Offset> {

@@ -55,16 +55,21 @@ impl Log {
         self.part.bytes + self.head_bytes
     }
 
+    /// Iterates over the head's batches that overlap `wanted`.
+    pub(super) fn overlapping(&self, wanted: Range<Offset>) -> impl Iterator<Item = &Row> {
+        let first = self.rows.partition_point(|stored| stored.row.header.end() <= wanted.start);
+        self.rows.range(first..).map(|stored| &stored.row).take_while(move |row| row.header.base < wanted.end)
+    }
+
     /// Returns the head's batches that overlap `wanted`, up to the one that reaches `bytes_max`.
     pub(super) fn head_rows(&self, wanted: Range<Offset>, bytes_max: u64) -> Vec<Row> {
-        let first = self.rows.partition_point(|stored| stored.row.header.end() <= wanted.start);
         let mut bytes = 0;
         let fits = |row: &&Row| {
             let has_space = bytes == 0 || bytes < bytes_max;
             bytes += row.bytes;
-            has_space && row.header.base < wanted.end
+            has_space
         };
-        self.rows.range(first..).map(|stored| &stored.row).take_while(fits).cloned().collect()
+        self.overlapping(wanted).take_while(fits).cloned().collect()
     }
 }
 

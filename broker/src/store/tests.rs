@@ -8,6 +8,7 @@ mod migration;
 mod model;
 mod opening;
 mod promises;
+mod queries;
 mod retention;
 mod sealed;
 mod segments;

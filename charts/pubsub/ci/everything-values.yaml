@@ -86,6 +86,7 @@ metrics:
     enabled: true
 kafka:
   enabled: true
+  autoCreateTopics: true
   outside:
     enabled: true
     address: kafka.example.com:30095

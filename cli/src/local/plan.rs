@@ -29,6 +29,9 @@ pub(crate) struct LocalPlan {
 /// The option that moves these ports.
 pub(crate) const KAFKA_OPTION: &str = "--kafka-port-base";
 
+/// On unless the user sets it: programs that are written for Kafka expect that.
+const AUTO_CREATE: &str = "PUBSUB_KAFKA_AUTO_CREATE_TOPICS";
+
 /// One child process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ChildPlan {
@@ -170,6 +173,7 @@ impl LocalPlan {
             env.push(("PUBSUB_KAFKA_PORT", (u32::from(base) + id).to_string()));
             // Another program may take the port before the broker does.
             env.push(("PUBSUB_KAFKA_IF_FREE", "true".to_owned()));
+            env.push((AUTO_CREATE, std::env::var(AUTO_CREATE).unwrap_or_else(|_| "true".to_owned())));
         }
         if id > 1 {
             // Outside clients use one address, and only one process can listen there.
@@ -223,6 +227,7 @@ mod tests {
         assert_eq!(ports, [9090, 8081, 5001, 8082, 5002, 8083, 5003]);
         let spoken = LocalPlan { kafka_port_base: Some(9091), ..plan() };
         assert!(spoken.broker(1).env.contains(&("PUBSUB_KAFKA_PORT", "9092".to_owned())));
+        assert!(spoken.broker(2).env.contains(&(AUTO_CREATE, "true".to_owned())));
         assert_eq!(spoken.kafka_address().unwrap(), "127.0.0.1:9092");
         let broker = plan().broker(2);
         assert_eq!(broker.url, "http://127.0.0.1:8082");

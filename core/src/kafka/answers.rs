@@ -30,6 +30,8 @@ pub struct Node {
     pub host: String,
     /// Its port there.
     pub port: u16,
+    /// Its zone.
+    pub rack: Option<String>,
 }
 
 /// One partition, as metadata tells of it.
@@ -45,6 +47,8 @@ pub struct PartitionMetadata {
     pub replicas: Vec<i32>,
     /// Those in sync.
     pub isr: Vec<i32>,
+    /// The replicas that are down or have no Kafka port.
+    pub offline: Vec<i32>,
 }
 
 /// One topic, as metadata tells of it.
@@ -52,14 +56,14 @@ pub struct PartitionMetadata {
 pub struct TopicMetadata {
     /// Whether there is such a topic.
     pub code: Code,
-    /// Its name.
-    pub name: String,
+    /// Its name; `None` in the error for a topic that was asked for by its id.
+    pub name: Option<String>,
     /// Its id, by which one that was made anew is another one.
     pub id: Uuid,
-    /// Whether brokers use it themselves.
-    pub internal: bool,
     /// Its partitions, by index.
     pub partitions: Vec<PartitionMetadata>,
+    /// The authorized operations on it, if they were asked for.
+    pub operations: Option<i32>,
 }
 
 /// The cluster, as a client must know it.
@@ -73,10 +77,12 @@ pub struct Metadata {
     pub controller: i32,
     /// Topics that were asked for.
     pub topics: Vec<TopicMetadata>,
+    /// The authorized operations on the cluster, if they were asked for.
+    pub operations: Option<i32>,
 }
 
-/// What somebody may do is not told: the protocol's word for that.
-const RIGHTS_UNTOLD: i32 = i32::MIN;
+/// Stands for authorized operations that were not asked for.
+const OPERATIONS_OMITTED: i32 = i32::MIN;
 
 impl Metadata {
     /// Writes it.
@@ -87,7 +93,7 @@ impl Metadata {
         to.list(&self.nodes, |to, node| {
             to.i32(node.id).string(&node.host).i32(node.port.into());
             if v >= 1 {
-                to.nullable_string(None);
+                to.nullable_string(node.rack.as_deref());
             }
             to.tags();
         });
@@ -99,20 +105,29 @@ impl Metadata {
         }
         to.list(&self.topics, |to, topic| topic.write(to, v));
         if (8..=10).contains(&v) {
-            to.i32(RIGHTS_UNTOLD);
+            to.i32(self.operations.unwrap_or(OPERATIONS_OMITTED));
+        }
+        if v >= 13 {
+            to.i16(Code::None as i16);
         }
         to.tags();
     }
 }
 
 impl TopicMetadata {
+    /// Returns the entry of a topic that cannot be described.
+    pub fn failed(code: Code, name: Option<String>, id: Uuid) -> Self {
+        Self { code, name, id, partitions: Vec::new(), operations: None }
+    }
+
     fn write(&self, to: &mut Writer, v: i16) {
-        to.i16(self.code as i16).string(&self.name);
+        to.i16(self.code as i16).nullable_string(self.name.as_deref().or((v < 12).then_some("")));
         if v >= 10 {
             to.uuid(self.id);
         }
         if v >= 1 {
-            to.i8(self.internal.into());
+            // Internal topics are not shown.
+            to.i8(0);
         }
         let indexed: Vec<_> = (0_i32..).zip(&self.partitions).collect();
         to.list(&indexed, |to, (index, partition)| {
@@ -125,12 +140,12 @@ impl TopicMetadata {
             };
             to.list(&partition.replicas, id).list(&partition.isr, id);
             if v >= 5 {
-                to.list(&[], id);
+                to.list(&partition.offline, id);
             }
             to.tags();
         });
         if v >= 8 {
-            to.i32(RIGHTS_UNTOLD);
+            to.i32(self.operations.unwrap_or(OPERATIONS_OMITTED));
         }
         to.tags();
     }
@@ -152,6 +167,13 @@ fn topics<T>(to: &mut Writer, topics: &[OfTopic<T>], mut partition: impl FnMut(&
     });
 }
 
+fn optional_offset(to: &mut Writer, offset: Option<Offset>) {
+    match offset {
+        Some(offset) => to.offset(offset),
+        None => to.i64(-1),
+    };
+}
+
 /// What became of one batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Produced {
@@ -161,20 +183,20 @@ pub struct Produced {
     pub why: Option<String>,
     /// Offset of its first record.
     pub base_offset: Option<u64>,
+    /// When the leader appended it, if the topic uses `LogAppendTime`.
+    pub append_time_ms: Option<i64>,
+    /// Where the log begins, if that is known here.
+    pub log_start: Option<u64>,
 }
 
 /// Writes what became of published records.
 pub fn produce(to: &mut Writer, v: i16, all: &[OfTopic<Produced>]) {
     topics(to, all, |to, produced| {
         to.i16(produced.code as i16);
-        match produced.base_offset {
-            Some(offset) => to.offset(offset),
-            None => to.i64(-1),
-        };
-        // Records keep the times that clients gave them.
-        to.i64(-1);
+        optional_offset(to, produced.base_offset);
+        to.i64(produced.append_time_ms.unwrap_or(-1));
         if v >= 5 {
-            to.i64(-1);
+            optional_offset(to, produced.log_start);
         }
         if v >= 8 {
             to.list(&[], |_, (): &()| {}).nullable_string(produced.why.as_deref());
@@ -204,16 +226,21 @@ impl Fetched {
     }
 }
 
-/// Writes records.
-pub fn fetch(to: &mut Writer, v: i16, all: &[OfTopic<Fetched>]) {
+/// Writes records, or with a `code` why the whole request is refused.
+pub fn fetch(to: &mut Writer, v: i16, code: Code, all: &[OfTopic<Fetched>]) {
     to.i32(0);
     if v >= 7 {
-        to.i16(0).i32(0);
+        // No client is given a session, so that every request names all its partitions.
+        to.i16(code as i16).i32(0);
     }
     topics(to, all, |to, fetched| {
-        to.i16(fetched.code as i16).offset(fetched.high_watermark).offset(fetched.high_watermark);
+        // Some clients note the watermarks even of a partition that failed.
+        let known = |offset| matches!(fetched.code, Code::None | Code::OffsetOutOfRange).then_some(offset);
+        to.i16(fetched.code as i16);
+        optional_offset(to, known(fetched.high_watermark));
+        optional_offset(to, known(fetched.high_watermark));
         if v >= 5 {
-            to.offset(fetched.log_start);
+            optional_offset(to, known(fetched.log_start));
         }
         to.no_list();
         if v >= 11 {
@@ -231,8 +258,17 @@ pub struct Listed {
     pub code: Code,
     /// It, if there is one.
     pub offset: Option<u64>,
-    /// The leader's epoch.
+    /// The timestamp of its record, if that was searched for.
+    pub timestamp_ms: Option<i64>,
+    /// The leader epoch at that offset; −1: none.
     pub leader_epoch: i32,
+}
+
+impl Listed {
+    /// Returns a result without an offset.
+    pub fn nothing(code: Code) -> Self {
+        Self { code, offset: None, timestamp_ms: None, leader_epoch: -1 }
+    }
 }
 
 /// Writes offsets.
@@ -241,11 +277,8 @@ pub fn list_offsets(to: &mut Writer, v: i16, all: &[OfTopic<Listed>]) {
         to.i32(0);
     }
     topics(to, all, |to, listed| {
-        to.i16(listed.code as i16).i64(-1);
-        match listed.offset {
-            Some(offset) => to.offset(offset),
-            None => to.i64(-1),
-        };
+        to.i16(listed.code as i16).i64(listed.timestamp_ms.unwrap_or(-1));
+        optional_offset(to, listed.offset);
         if v >= 4 {
             to.i32(listed.leader_epoch);
         }
@@ -253,12 +286,16 @@ pub fn list_offsets(to: &mut Writer, v: i16, all: &[OfTopic<Listed>]) {
     to.tags();
 }
 
-/// Writes where leader epochs end: the newest one that is not above what was asked for, and its end.
-pub fn epoch_ends(to: &mut Writer, all: &[OfTopic<Result<(i32, Offset), Code>>]) {
+/// The newest leader epoch that is not above the one asked for, and its end; `None` for an unknown epoch.
+pub type EpochEnd = Result<Option<(i32, Offset)>, Code>;
+
+/// Writes where leader epochs end.
+pub fn epoch_ends(to: &mut Writer, all: &[OfTopic<EpochEnd>]) {
     to.i32(0).list(all, |to, (name, partitions)| {
         to.string(name).list(partitions, |to, (index, found)| {
             match found {
-                Ok((epoch, end)) => to.i16(0).i32(*index).i32(*epoch).offset(*end),
+                Ok(Some((epoch, end))) => to.i16(0).i32(*index).i32(*epoch).offset(*end),
+                Ok(None) => to.i16(0).i32(*index).i32(-1).i64(-1),
                 Err(code) => to.i16(*code as i16).i32(*index).i32(-1).i64(-1),
             };
             to.tags();

@@ -3,7 +3,9 @@
 use super::codec::{Malformed, Reader};
 use super::repeats;
 use crate::limits::{PARTITIONS_MAX, TOPIC_NAME_BYTES_MAX};
+use crate::record::timestamps::TimeQuery;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 /// A partition, and what is said of it.
 pub type OfPartition<T> = (i32, T);
@@ -84,6 +86,8 @@ pub struct Fetch<'a> {
     pub bytes_min: i32,
     /// About so many bytes of everything.
     pub bytes_max: i32,
+    /// Whether the request lists only what has changed in a fetch session.
+    pub is_incremental: bool,
     /// From where.
     pub topics: Vec<OfTopic<'a, FetchFrom>>,
 }
@@ -97,10 +101,9 @@ impl<'a> Fetch<'a> {
         let _replica = from.i32()?;
         let (wait_ms, bytes_min, bytes_max) = (from.i32()?, from.i32()?, from.i32()?);
         let _isolation = from.i8()?;
-        if v >= 7 {
-            // Nobody is given a session, so that every request names all its partitions.
-            let _session = (from.i32()?, from.i32()?);
-        }
+        let (_session, session_epoch) = if v >= 7 { (from.i32()?, from.i32()?) } else { (0, -1) };
+        // Epoch 0 asks for a new session, and −1 for none.
+        let is_incremental = !matches!(session_epoch, -1 | 0);
         let partition = |from: &mut Reader<'a>| {
             let index = from.i32()?;
             let leader_epoch = if v >= 9 { from.i32()? } else { -1 };
@@ -113,60 +116,128 @@ impl<'a> Fetch<'a> {
             }
             Ok((index, FetchFrom { leader_epoch, offset, bytes_max: from.i32()? }))
         };
-        Ok(Self { wait_ms, bytes_min, bytes_max, topics: topics(from, partition, repeats::keep_last)? })
+        let topics = topics(from, partition, repeats::keep_last)?;
+        Ok(Self { wait_ms, bytes_min, bytes_max, is_incremental, topics })
     }
 }
 
-/// Reads what offsets are asked for: the time of each partition, ms since 1970; −1 is its end, −2 its start. A repeated
-/// partition has `None`: Kafka fails it with `INVALID_REQUEST`.
+/// One partition of a `ListOffsets` request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListOffset {
+    /// The epoch that the client knows; −1: none.
+    pub leader_epoch: i32,
+    /// Milliseconds since 1970, or a negative number that stands for an [`OffsetSpec`].
+    pub timestamp: i64,
+}
+
+/// Which offset of a partition is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetSpec {
+    /// The log's start.
+    Earliest,
+    /// The high watermark.
+    Latest,
+    /// The last one in tiered storage, which Pubsub does not have.
+    LatestTiered,
+    /// That of a record with a certain timestamp.
+    Time(TimeQuery),
+}
+
+impl ListOffset {
+    /// Returns what the timestamp means, or `None` if this version does not define it.
+    pub fn spec(self, v: i16) -> Option<OffsetSpec> {
+        match (self.timestamp, v) {
+            (0.., _) => Some(OffsetSpec::Time(TimeQuery::AtOrAfter(self.timestamp))),
+            (-1, _) => Some(OffsetSpec::Latest),
+            // −4 is the first offset that is not in tiered storage.
+            (-2, _) | (-4, 8..) => Some(OffsetSpec::Earliest),
+            (-3, 7..) => Some(OffsetSpec::Time(TimeQuery::Greatest)),
+            (-5, 9..) => Some(OffsetSpec::LatestTiered),
+            _ => None,
+        }
+    }
+}
+
+/// Reads which offsets are wanted. A repeated partition has `None`: Kafka fails it with `INVALID_REQUEST`.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn list_offsets<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<OfTopic<'a, Option<i64>>>, Malformed> {
+pub fn list_offsets<'a>(
+    from: &mut Reader<'a>,
+    v: i16,
+) -> Result<Vec<OfTopic<'a, Option<ListOffset>>>, Malformed> {
     let _replica = from.i32()?;
     if v >= 2 {
         let _isolation = from.i8()?;
     }
     let partition = |from: &mut Reader<'a>| {
         let index = from.i32()?;
-        if v >= 4 {
-            let _leader_epoch = from.i32()?;
-        }
-        Ok((index, Some(from.i64()?)))
+        let leader_epoch = if v >= 4 { from.i32()? } else { -1 };
+        Ok((index, Some(ListOffset { leader_epoch, timestamp: from.i64()? })))
     };
-    topics(from, partition, |time, _| *time = None)
+    topics(from, partition, |asked, _| *asked = None)
 }
 
-/// Reads of which leader epochs the ends are wanted.
+/// Reads, for each partition, the current leader epoch as the client knows it, and the epoch whose end is wanted.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn epoch_ends<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<OfTopic<'a, i32>>, Malformed> {
+pub fn epoch_ends<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<OfTopic<'a, (i32, i32)>>, Malformed> {
     if v >= 3 {
         let _replica = from.i32()?;
     }
-    let partition = |from: &mut Reader<'a>| {
-        let (index, _current) = (from.i32()?, from.i32()?);
-        Ok((index, from.i32()?))
-    };
-    topics(from, partition, repeats::keep_last)
+    topics(from, |from| Ok((from.i32()?, (from.i32()?, from.i32()?))), repeats::keep_last)
 }
 
-/// Reads which topics are to be described; `None`: all.
+/// The topics of a `Metadata` request, each once.
+#[derive(Debug, PartialEq, Eq)]
+pub enum WantedTopics {
+    /// All that the caller may see.
+    All,
+    /// Those with these names.
+    Names(Vec<String>),
+    /// Those with these ids. As in Kafka, names are ignored if a request has any id.
+    Ids(Vec<Uuid>),
+}
+
+/// The flags of a `Metadata` request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MetadataOptions {
+    /// Whether the client wants missing topics to be created.
+    pub allows_creation: bool,
+    /// Whether it wants to know what it may do with the cluster.
+    pub cluster_operations: bool,
+    /// Whether it wants to know what it may do with each topic.
+    pub topic_operations: bool,
+}
+
+/// Reads a `Metadata` request.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn metadata<'a>(from: &mut Reader<'a>, v: i16) -> Result<Option<Vec<&'a str>>, Malformed> {
-    let names = from.list(|from| {
-        if v >= 10 {
-            from.uuid()?;
-        }
+pub fn metadata(from: &mut Reader<'_>, v: i16) -> Result<(WantedTopics, MetadataOptions), Malformed> {
+    let topics = from.list(|from| {
+        let id = if v >= 10 { from.uuid()? } else { Uuid::nil() };
         let name = from.nullable_string()?.unwrap_or_default();
         from.tags()?;
-        Ok(name)
+        Ok((id, name))
     })?;
-    // The oldest version had no other way to say it.
-    Ok(names.filter(|names| v > 0 || !names.is_empty()).map(repeats::unique))
+    let options = MetadataOptions {
+        allows_creation: v < 4 || from.bool()?,
+        cluster_operations: (8..=10).contains(&v) && from.bool()?,
+        topic_operations: v >= 8 && from.bool()?,
+    };
+    // Version 0 has no null list.
+    let Some(topics) = topics.filter(|topics| v > 0 || !topics.is_empty()) else {
+        return Ok((WantedTopics::All, options));
+    };
+    let (mut ids, names): (Vec<_>, Vec<_>) = topics.into_iter().unzip();
+    ids.retain(|id| !id.is_nil());
+    let wanted = match ids.is_empty() {
+        true => WantedTopics::Names(repeats::unique(names).into_iter().map(str::to_owned).collect()),
+        false => WantedTopics::Ids(repeats::unique(ids)),
+    };
+    Ok((wanted, options))
 }
 
 /// Reads the transactional id of an `InitProducerId` request.
@@ -185,15 +256,22 @@ pub fn sasl_handshake<'a>(from: &mut Reader<'a>) -> Result<&'a str, Malformed> {
     from.string()
 }
 
-/// Reads the token of a `SaslAuthenticate` request: `authzid NUL user NUL password`, or `n,,\x01auth=Bearer TOKEN\x01\x01`
-/// (RFC 7628).
+/// Reads the token of a `SaslAuthenticate` request.
 ///
 /// # Errors
 /// [`Malformed`].
 pub fn sasl_token<'a>(from: &mut Reader<'a>) -> Result<Option<&'a str>, Malformed> {
-    let Ok(message) = str::from_utf8(from.bytes()?.unwrap_or_default()) else { return Ok(None) };
-    Ok(match message.split_once("auth=Bearer ") {
-        Some((_, rest)) => rest.split('\x01').next(),
-        None => message.split('\0').nth(2),
-    })
+    Ok(token_in(from.bytes()?.unwrap_or_default()))
+}
+
+/// Returns the token in a SASL message: `authzid NUL user NUL password` for PLAIN (RFC 4616), or
+/// `n,,\x01auth=Bearer TOKEN\x01\x01` for OAUTHBEARER (RFC 7628).
+pub fn token_in(message: &[u8]) -> Option<&str> {
+    let message = str::from_utf8(message).ok()?;
+    if message.contains('\0') {
+        return message.split('\0').nth(2);
+    }
+    let (scheme, token) =
+        message.split('\x01').find_map(|pair| pair.strip_prefix("auth="))?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim_start())
 }

@@ -1615,6 +1615,7 @@ spec:
             - {name: PUBSUB_AUDIENCE, value: "events.pubsub"}
             - {name: PUBSUB_TLS_DIR, value: /tls}
             - {name: PUBSUB_KAFKA_PORT, value: "9092"}
+            - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
             - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
             - {name: PUBSUB_KAFKA_OUTSIDE_ADVERTISED, value: "kafka.example.com:30095"}
             - name: PUBSUB_CLUSTER_SECRET

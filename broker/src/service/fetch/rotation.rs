@@ -5,7 +5,6 @@
 //! Each step takes one request per broker, however many partitions it serves.
 
 use super::{Cursor, Fetched, Reading, is_beyond, nobody};
-use crate::service::Service;
 use crate::service::error::{ServiceError, ServiceResult, topic_not_found};
 use crate::service::memory::{Lease, no_memory};
 use crate::service::page::{Indexed, Page};
@@ -18,6 +17,7 @@ use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::peer::{Fetch, FetchPartition};
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -25,7 +25,7 @@ use tokio::time::Instant;
 /// After this time a response with records is sent although further partitions have some.
 pub(super) const FILL_TIME_MAX: Duration = Duration::from_millis(1_000);
 /// Longest wait before grants and replicas are checked again.
-const SLICE: Duration = Duration::from_millis(2_000);
+pub(super) const SLICE: Duration = Duration::from_millis(2_000);
 /// Pause before the replicas of a partition that none served are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Shortest wait that finds nothing. A broker that is stopping ends waits at once.
@@ -46,7 +46,7 @@ pub(crate) struct Filled {
 }
 
 /// A partition while a response is filled.
-struct Slot {
+pub(super) struct Slot {
     cursor: Cursor,
     /// Its watermarks and the records read so far.
     page: Option<Page>,
@@ -65,7 +65,7 @@ struct Slot {
 }
 
 impl Slot {
-    fn new(cursor: Cursor) -> Self {
+    pub(super) fn new(cursor: Cursor) -> Self {
         let (is_exhausted, is_final) = (false, false);
         Self {
             cursor,
@@ -79,7 +79,7 @@ impl Slot {
         }
     }
 
-    fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         !self.is_exhausted && !self.is_final
     }
 
@@ -90,6 +90,14 @@ impl Slot {
     fn may_have_more(&self) -> bool {
         let is_behind = |page: &Page| page.end().max(self.empty_below) < page.high_watermark;
         self.is_open() && self.page.as_ref().is_none_or(is_behind)
+    }
+
+    /// Makes waits ignore the records that are committed now, and returns where those are that they did not ignore before.
+    pub(super) fn skip_to_end(&mut self) -> Option<(BrokerId, TopicPartition, Range<Offset>)> {
+        let page = self.page.as_ref()?;
+        let offsets = page.from.max(self.empty_below)..page.high_watermark;
+        self.empty_below = self.empty_below.max(offsets.end);
+        (!offsets.is_empty()).then_some((page.replica, self.cursor.at, offsets))
     }
 
     fn has_records(&self) -> bool {
@@ -234,7 +242,7 @@ impl Reading<'_> {
     }
 
     /// Refuses the partitions that the caller may not read, or no longer, and those of deleted topics.
-    fn authorize(&self, slots: &mut [Slot]) {
+    pub(super) fn authorize(&self, slots: &mut [Slot]) {
         let image = self.service.broker.image();
         let refusal = |topic: &Topic| {
             let is_gone = image.as_ref().is_none_or(|image| !image.topics.contains_key(&topic.id));
@@ -250,7 +258,7 @@ impl Reading<'_> {
     }
 
     /// Gets the watermarks that are missing, from one replica after the other.
-    async fn probe(&self, slots: &mut [Slot]) {
+    pub(super) async fn probe(&self, slots: &mut [Slot]) {
         loop {
             let shares = self.shares(slots, 0..slots.len(), |slot| slot.page.is_none());
             if shares.is_empty() {
@@ -267,7 +275,7 @@ impl Reading<'_> {
     }
 
     /// Waits until a partition has records, or something else changes.
-    async fn wait(&self, slots: &mut [Slot], until: Instant) {
+    pub(super) async fn wait(&self, slots: &mut [Slot], until: Instant) {
         let began = Instant::now();
         // Rounded up, so that the time is over when the response comes.
         let wait_ms = until.saturating_duration_since(began).as_micros().div_ceil(1_000);
@@ -477,15 +485,5 @@ impl Filled {
             _ if self.is_starved => Err(no_memory()),
             _ => Ok(self),
         }
-    }
-}
-
-impl Service {
-    /// Returns a cached page with a record, unless this broker knows that the log has changed there.
-    pub(crate) fn current_page(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
-        let page = self.pages.find(place, offset)?;
-        let is_same_leader = self.broker.image()?.partition(place)?.leader_epoch == page.leader_epoch;
-        let is_trimmed = self.broker.view(place).is_some_and(|view| view.borrow().log_start > offset);
-        (is_same_leader && !is_trimmed).then_some(page)
     }
 }

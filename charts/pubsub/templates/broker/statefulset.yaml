@@ -111,6 +111,9 @@ spec:
             {{- if (.Values.kafka).enabled }}
             - {name: PUBSUB_KAFKA_PORT, value: "9092"}
             {{- end }}
+            {{- if (.Values.kafka).autoCreateTopics }}
+            - {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
+            {{- end }}
             {{- if ((.Values.kafka).outside).enabled }}
             - {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
             {{- with .Values.kafka.outside.address }}

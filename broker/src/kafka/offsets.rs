@@ -1,0 +1,135 @@
+//! `ListOffsets` and `OffsetForLeaderEpoch`: where partitions, times and leader epochs begin and end.
+
+use super::fetch::{Place, check_epoch, epoch_number};
+use super::{Begun, Conversation, deferred, each, topic_code};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::offsets::LeaderView;
+use futures::future::join_all;
+use pubsub_core::ids::{LeaderEpoch, Offset};
+use pubsub_core::kafka::Code;
+use pubsub_core::kafka::answers::{self, Listed};
+use pubsub_core::kafka::codec::{Reader, Writer};
+use pubsub_core::kafka::requests::{self, ListOffset, OffsetSpec};
+use pubsub_core::record::timestamps::TimeQuery;
+
+impl Conversation {
+    /// Responds with where the records of former leaders end, by which consumers detect that theirs were replaced.
+    pub(super) fn epoch_ends(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let wanted = requests::epoch_ends(request, v)?;
+        let wanted = each(wanted, |name, index, epochs| (self.place(name, index), epochs));
+        let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
+        Ok(deferred(async move {
+            let end = async |place: Place, (current, epoch): (i32, i32)| {
+                let view = leader_view(&service, &cx, place, current, only_here).await?;
+                let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else { return Ok(None) };
+                // Nothing fences a former leader on the external port, and its "unknown epoch" would reset the client's offset.
+                let epoch = if only_here { epoch } else { epoch.min(view.ends().leader_epoch) };
+                let found = service.epoch_end(&view, epoch).await;
+                Ok(found.map_err(|error| topic_code(&error))?.map(|(epoch, end)| (epoch_number(epoch), end)))
+            };
+            let mut all = Vec::with_capacity(wanted.len());
+            for (name, partitions) in wanted {
+                let mut ends = Vec::with_capacity(partitions.len());
+                for (index, (place, epochs)) in partitions {
+                    ends.push((index, end(place, epochs).await));
+                }
+                all.push((name, ends));
+            }
+            answers::epoch_ends(&mut to, &all);
+            to
+        }))
+    }
+
+    /// Responds with where partitions begin and end, or with the first record of a time.
+    pub(super) fn list_offsets(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let wanted = requests::list_offsets(request, v)?;
+        let wanted = each(wanted, |name, index, asked| (self.place(name, index), asked));
+        let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
+        Ok(deferred(async move {
+            let (service, cx, mut all) = (&service, &cx, Vec::with_capacity(wanted.len()));
+            for (name, partitions) in wanted {
+                let found = partitions.into_iter().map(|(index, (place, asked))| async move {
+                    match asked {
+                        Some(asked) => (index, listed(service, cx, place, (asked, v), only_here).await),
+                        None => (index, Listed::nothing(Code::InvalidRequest)),
+                    }
+                });
+                all.push((name, join_all(found).await));
+            }
+            answers::list_offsets(&mut to, v, &all);
+            to
+        }))
+    }
+}
+
+/// Returns the result for one partition of a `ListOffsets` request of version `v`. Clients that may reach any broker are served
+/// `only_here`; the others know no leader epochs.
+pub(crate) async fn listed(
+    service: &Service,
+    cx: &Context,
+    place: Place,
+    (asked, v): (ListOffset, i16),
+    only_here: bool,
+) -> Listed {
+    let found = async {
+        let spec = asked.spec(v).ok_or(Code::UnsupportedVersion)?;
+        let view = leader_view(service, cx, place, asked.leader_epoch, only_here).await?;
+        look_up(service, &view, spec, only_here).await
+    };
+    match found.await {
+        Ok(Some((offset, timestamp_ms, epoch))) => Listed {
+            code: Code::None,
+            timestamp_ms,
+            offset: Some(offset),
+            leader_epoch: if only_here { epoch_number(epoch) } else { -1 },
+        },
+        Ok(None) => Listed::nothing(Code::None),
+        Err(Code::OffsetNotAvailable) if v < 5 => Listed::nothing(Code::LeaderNotAvailable),
+        Err(code) => Listed::nothing(code),
+    }
+}
+
+/// Returns an offset with its timestamp and leader epoch, if there is one.
+async fn look_up(
+    service: &Service,
+    view: &LeaderView,
+    spec: OffsetSpec,
+    only_here: bool,
+) -> Result<Option<(Offset, Option<i64>, LeaderEpoch)>, Code> {
+    let ends = view.ends();
+    // A new leader does not know yet how much its predecessor has delivered (KIP-207).
+    let knows_end = ends.high_watermark >= ends.acked_end;
+    match spec {
+        OffsetSpec::Earliest if only_here => {
+            let epoch = service.first_epoch(view).await.map_err(|error| topic_code(&error))?;
+            Ok(Some((ends.log_start, None, epoch)))
+        }
+        OffsetSpec::Earliest => Ok(Some((ends.log_start, None, ends.leader_epoch))),
+        OffsetSpec::LatestTiered => Ok(None),
+        OffsetSpec::Latest | OffsetSpec::Time(TimeQuery::Greatest) if !knows_end => {
+            Err(Code::OffsetNotAvailable)
+        }
+        OffsetSpec::Latest => Ok(Some((ends.high_watermark, None, ends.leader_epoch))),
+        OffsetSpec::Time(query) => match service.search_time(view, query).await {
+            Ok(None) if !knows_end => Err(Code::OffsetNotAvailable),
+            Ok(found) => Ok(found.map(|found| (found.offset, Some(found.timestamp_ms), found.leader_epoch))),
+            Err(error) => Err(topic_code(&error)),
+        },
+    }
+}
+
+/// Returns a partition as its leader has it, if that is in the epoch that the client expects.
+async fn leader_view(
+    service: &Service,
+    cx: &Context,
+    place: Place,
+    expected_epoch: i32,
+    only_here: bool,
+) -> Result<LeaderView, Code> {
+    let (topic, at) = place?;
+    let view = service.leader_view(cx, &topic, at, only_here).await.map_err(|error| topic_code(&error))?;
+    let expected = u32::try_from(expected_epoch).ok().filter(|_| only_here);
+    check_epoch(expected.map(LeaderEpoch), view.ends().leader_epoch)?;
+    Ok(view)
+}

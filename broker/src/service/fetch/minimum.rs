@@ -1,0 +1,79 @@
+//! Waiting until a response would have a minimum size. Replicas only count bytes meanwhile, so the wait holds no memory.
+
+use super::rotation::{SLICE, Slot};
+use super::{Cursor, NETWORK_GRACE, Reading};
+use crate::service::Service;
+use crate::service::error::{ServiceResult, unreadable};
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
+use pubsub_core::peer::Request;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use tokio::time::Instant;
+
+/// Offsets of several partitions.
+type Ranges = Vec<(TopicPartition, Range<Offset>)>;
+
+impl Reading<'_> {
+    /// Waits until about `bytes_min` can be read, or `until`. It returns early if the reader must hear of an error, or if this
+    /// broker stops.
+    ///
+    /// # Cancel safety
+    /// Safe: nothing is changed.
+    pub(crate) async fn await_bytes(&self, cursors: &[Cursor], bytes_min: u64, until: Instant) {
+        let mut slots: Vec<Slot> = cursors.iter().copied().map(Slot::new).collect();
+        let mut missing = bytes_min;
+        loop {
+            self.authorize(&mut slots);
+            self.probe(&mut slots).await;
+            if !slots.iter().all(Slot::is_open) {
+                return;
+            }
+            let mut uncounted = BTreeMap::<BrokerId, Ranges>::new();
+            for (replica, at, offsets) in slots.iter_mut().filter_map(Slot::skip_to_end) {
+                uncounted.entry(replica).or_default().push((at, offsets));
+            }
+            for (replica, ranges) in uncounted {
+                // The read that follows reports a failure, if it has one too.
+                let bytes = self.service.count_bytes_at(replica, ranges, missing).await.unwrap_or(missing);
+                missing = missing.saturating_sub(bytes);
+                if missing == 0 {
+                    return;
+                }
+            }
+            let now = Instant::now();
+            if now >= until || self.service.is_stopping() {
+                return;
+            }
+            self.wait(&mut slots, until.min(now + SLICE)).await;
+        }
+    }
+}
+
+impl Service {
+    async fn count_bytes_at(&self, replica: BrokerId, ranges: Ranges, enough: u64) -> ServiceResult<u64> {
+        match replica == self.id {
+            true => self.count_bytes_here(ranges, enough).await,
+            false => self.query_peer(replica, &Request::CountBytes(ranges, enough), NETWORK_GRACE).await,
+        }
+    }
+
+    /// Returns about how many bytes these offsets take in this broker's replicas, counting no further than `enough`.
+    ///
+    /// # Errors
+    /// 500 if a replica cannot be read.
+    pub(in crate::service) async fn count_bytes_here(
+        &self,
+        ranges: Ranges,
+        enough: u64,
+    ) -> ServiceResult<u64> {
+        let mut bytes = 0;
+        for (at, offsets) in ranges {
+            let counted = self.broker.inner.store.count_bytes(at, offsets, enough - bytes).await;
+            bytes += counted.map_err(|error| unreadable(&error))?;
+            if bytes >= enough {
+                break;
+            }
+        }
+        Ok(bytes)
+    }
+}

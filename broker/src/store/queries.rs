@@ -1,0 +1,169 @@
+//! Questions about a log that its catalog and its head answer, without reading all of its batches.
+
+use super::numbers::unsigned;
+use super::shared::Shared;
+use super::{Store, StoreError, catalog};
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::record::HEADER_BYTES;
+use pubsub_core::record::timestamps::{TimeQuery, TimeSearch, Timestamped};
+use rusqlite::{Connection, OptionalExtension, params};
+use std::cmp::Reverse;
+use std::ops::Range;
+
+/// What a search reads at a time, bytes.
+const STEP_BYTES_MAX: usize = 1 << 20;
+/// Offsets that span this many extents are not counted: their reader is far behind.
+const COUNTED_EXTENTS_MAX: usize = 32;
+
+impl Store {
+    /// Searches these offsets by the timestamps that Kafka clients see. It reads only the extents whose timestamps can match.
+    ///
+    /// # Errors
+    /// As [`Store::read`].
+    ///
+    /// # Cancel safety
+    /// May be dropped at any time.
+    pub(crate) async fn search_time(
+        &self,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+        query: TimeQuery,
+    ) -> Result<Option<Timestamped>, StoreError> {
+        let mut search = TimeSearch::new(query, offsets.clone());
+        // The catalog has only upper bounds, which deletions do not lower. So the most promising extent gives a real timestamp
+        // first, and then all that may match or exceed it are read.
+        if query == TimeQuery::Greatest
+            && let Some(span) = self.span(partition, offsets.clone(), query).await?
+        {
+            search = self.examine(partition, span, search).await?.restarted();
+        }
+        let mut from = offsets.start;
+        while let Some(floor_ms) = search.floor_ms()
+            && let Some(span) =
+                self.span(partition, from..offsets.end, TimeQuery::AtOrAfter(floor_ms)).await?
+        {
+            from = span.end;
+            search = self.examine(partition, span, search).await?;
+        }
+        Ok(search.found())
+    }
+
+    async fn span(
+        &self,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+        query: TimeQuery,
+    ) -> Result<Option<Range<Offset>>, StoreError> {
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let _turn = self.background_turn().await;
+        self.readers.with(move |shared, sql| span(shared, sql, partition, &offsets, query)).await
+    }
+
+    /// Gives a search the batches of a span, until its result is final.
+    async fn examine(
+        &self,
+        partition: TopicPartition,
+        mut span: Range<Offset>,
+        mut search: TimeSearch,
+    ) -> Result<TimeSearch, StoreError> {
+        while !span.is_empty() && search.floor_ms().is_some() {
+            // The turn also bounds the memory of concurrent searches.
+            let _turn = self.background_turn().await;
+            let batches = self.read(partition, span.start, span.end, STEP_BYTES_MAX).await?;
+            span.start = batches.last().map_or(span.end, |last| last.end_offset());
+            // Decompressing takes too long for the runtime.
+            let examined = tokio::task::spawn_blocking(move || {
+                for batch in &batches {
+                    search.examine(batch).map_err(|error| StoreError::Corrupt {
+                        partition,
+                        base_offset: batch.base_offset(),
+                        detail: error.to_string(),
+                    })?;
+                }
+                Ok(search)
+            });
+            search = examined.await.unwrap_or(Err(StoreError::Closed))?;
+        }
+        Ok(search)
+    }
+
+    /// Returns about how many bytes the batches with these offsets take without this broker's headers. It may return any number
+    /// from `enough` on if there are more.
+    ///
+    /// # Errors
+    /// As [`Store::read`].
+    ///
+    /// # Cancel safety
+    /// May be dropped at any time.
+    pub(crate) async fn count_bytes(
+        &self,
+        partition: TopicPartition,
+        offsets: Range<Offset>,
+        enough: u64,
+    ) -> Result<u64, StoreError> {
+        let (part, older, mut bytes) = {
+            let logs = self.shared.logs();
+            let log = logs.get(&partition).ok_or(StoreError::UnknownPartition { partition })?;
+            let mut bytes = 0;
+            for row in log.overlapping(offsets.clone()) {
+                bytes += row.bytes.saturating_sub(HEADER_BYTES as u64);
+                if bytes >= enough {
+                    return Ok(bytes);
+                }
+            }
+            (log.part.id, offsets.start..offsets.end.min(log.head_start()), bytes)
+        };
+        if older.is_empty() {
+            return Ok(bytes);
+        }
+        let wanted = older.clone();
+        let extents = self
+            .readers
+            .with(move |_, sql| Ok(catalog::extents(sql, part, wanted, COUNTED_EXTENTS_MAX)?))
+            .await?;
+        for extent in &extents {
+            let overlap = extent.end.min(older.end) - extent.start.max(older.start);
+            let share =
+                u128::from(extent.bytes) * u128::from(overlap) / u128::from(extent.end - extent.start);
+            bytes += u64::try_from(share).unwrap_or(extent.bytes);
+        }
+        Ok(if extents.len() < COUNTED_EXTENTS_MAX { bytes } else { bytes.max(enough) })
+    }
+}
+
+/// Returns the part of `offsets` in the extent, or the head's batch, whose upper bound of timestamps answers the query.
+fn span(
+    shared: &Shared,
+    sql: &Connection,
+    partition: TopicPartition,
+    offsets: &Range<Offset>,
+    query: TimeQuery,
+) -> Result<Option<Range<Offset>>, StoreError> {
+    // The head comes first: what leaves it meanwhile is in the catalog by then.
+    let (part, in_head) = {
+        let logs = shared.logs();
+        let log = logs.get(&partition).ok_or(StoreError::UnknownPartition { partition })?;
+        let mut rows = log.overlapping(offsets.clone());
+        let row = match query {
+            TimeQuery::AtOrAfter(ms) => rows.find(|row| row.producer_ts >= ms),
+            TimeQuery::Greatest => rows.min_by_key(|row| Reverse(row.producer_ts)),
+        };
+        (log.part.id, row.map(|row| (row.producer_ts, row.header.base..row.header.end())))
+    };
+    let (floor_ms, order) = match query {
+        TimeQuery::AtOrAfter(ms) => (ms, "end_offset"),
+        TimeQuery::Greatest => (in_head.as_ref().map_or(0, |(ms, _)| *ms), "producer_ts DESC, end_offset"),
+    };
+    let [start, end] = [offsets.start, offsets.end].map(|offset| i64::try_from(offset).unwrap_or(i64::MAX));
+    let in_catalog = sql
+        .prepare_cached(&format!(
+            "SELECT start_offset, end_offset FROM extent
+             WHERE part = ?1 AND end_offset > ?2 AND start_offset < ?3 AND producer_ts >= ?4 ORDER BY {order} LIMIT 1"
+        ))?
+        .query_row(params![part, start, end, floor_ms], |row| Ok(unsigned(row, 0)?..unsigned(row, 1)?))
+        .optional()?;
+    let found = in_catalog.or(in_head.map(|(_, span)| span));
+    Ok(found.map(|span| span.start.max(offsets.start)..span.end.min(offsets.end)))
+}
