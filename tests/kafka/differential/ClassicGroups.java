@@ -110,7 +110,11 @@ public final class ClassicGroups {
         s.topic(1);
         var members = members(s, 1, List.of(s.name), STANDARD + "RangeAssignor");
         s.settle("first", "[1]", () -> Scenario.shares(members));
-        s.failure("custom", members(s, 1, List.of(s.name), CUSTOM).get(0));
+        var custom = members(s, 1, List.of(s.name), CUSTOM).get(0);
+        s.check("custom", () -> s.await("it joins", () -> {
+            Scenario.shares(List.of(members.get(0), custom));
+            return custom.groupMetadata().generationId() > 0;
+        }));
     }
 
     private static void staticFenced(Scenario s, String assignor) throws Exception {

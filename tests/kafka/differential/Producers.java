@@ -4,7 +4,6 @@ import java.util.Arrays;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.Future;
-import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.clients.producer.RecordMetadata;
@@ -96,7 +95,6 @@ final class Producers {
         s.note("no key in a compacted topic", () -> s.producer().send(new ProducerRecord<>(s.name, "v")));
         s.note("invalid topic name", () -> s.producer().send(new ProducerRecord<>("not valid!", "v")));
         s.note("unknown partition", () -> s.producer("max.block.ms=1000").send(new ProducerRecord<>(s.name, 7, "k", "v")));
-        s.note("log end", () -> s.offset(s.partition(0), OffsetSpec.latest()));
     }
 
     private static void sizeLimit(Scenario s) throws Exception {

@@ -2,6 +2,7 @@ import com.fasterxml.jackson.databind.JsonNode;
 import java.nio.charset.StandardCharsets;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.Callable;
 import org.apache.kafka.clients.consumer.ConsumerPartitionAssignor.Subscription;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.consumer.internals.ConsumerProtocol;
@@ -19,6 +20,7 @@ final class Requests {
             all.add("requests.rebalance-timeout-" + type, s -> eviction(s, type, 300_000, 3_000));
             all.add("requests.session-timeout-" + type, s -> eviction(s, type, 6_000, 300_000));
         }
+        all.add("requests.short-subscription", Requests::shortSubscription);
         all.add("requests.member-epochs", Requests::memberEpochs);
         all.add("requests.sequences", Requests::sequences);
         all.add("requests.leader-epochs", Requests::leaderEpochs);
@@ -85,9 +87,24 @@ final class Requests {
         JsonNode second = other.send("JoinGroup", 3, join(s, type, 300_000, rebalanceMs), "");
         s.note("second join", () -> error(second));
         other.send("SyncGroup", 2, request, s.name, second.get("memberId"), second.get("generationId"));
-        s.settle("the first is removed", "false", () -> other.send("DescribeGroups", 4, "{groups: ['%s']}", s.name)
-                .findValues("memberId").contains(first.get("memberId")));
-        s.note("its heartbeat", () -> error(stuck.send("Heartbeat", 2, request, s.name, first.get("memberId"), first.get("generationId"))));
+        Callable<Errors> heartbeat =
+                () -> error(stuck.send("Heartbeat", 2, request, s.name, first.get("memberId"), first.get("generationId")));
+        s.settle("the first is removed", "true", () -> {
+            // Heartbeats do not extend the rebalance timeout.
+            if (rebalanceMs < sessionMs) {
+                heartbeat.call();
+            }
+            return !other.send("DescribeGroups", 4, "{groups: ['%s']}", s.name).findValues("memberId").contains(first.get("memberId"));
+        });
+        s.note("its heartbeat", heartbeat);
+    }
+
+    /** segmentio/kafka-go labels its subscription as version 1, but omits the owned partitions that this version adds. */
+    private static void shortSubscription(Scenario s) throws Exception {
+        s.topic(1);
+        var bytes = ConsumerProtocol.serializeSubscription(new Subscription(List.of(s.name)), (short) 0).putShort(0, (short) 1);
+        String join = join(s, "consumer", 30_000, 30_000).replace(subscription(s.name), Wire.base64(bytes));
+        s.note("join", () -> error(s.coordinator(s.name).send("JoinGroup", 2, join, "")));
     }
 
     private static void memberEpochs(Scenario s) throws Exception {

@@ -1,11 +1,14 @@
 import com.fasterxml.jackson.databind.JsonNode;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
 import java.util.TreeMap;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.common.Uuid;
@@ -45,10 +48,25 @@ final class Versions {
         cases.put("SaslHandshake", Versions::saslHandshake);
         cases.put("SaslAuthenticate", (s, version) -> login(s, 1, version));
         cases.forEach((api, test) -> all.add("versions." + api, s -> run(s, Wire.type(api), test)));
-        all.add("versions.coverage", s -> s.note("advertised without a case", () -> advertised(s).keySet().stream()
-                .map(key -> ApiMessageType.fromApiKey(key).name)
-                .filter(api -> !REFERENCE && !cases.containsKey(api))
-                .toList()));
+        all.add("versions.coverage", s -> coverage(s, cases.keySet()));
+    }
+
+    private static void coverage(Scenario s, Set<String> cases) throws Exception {
+        String manual = Files.readString(Path.of(System.getProperty("manual")));
+        List<String> untested = new ArrayList<>(), undocumented = new ArrayList<>();
+        for (JsonNode range : REFERENCE ? List.<JsonNode>of() : advertised(s).values()) {
+            String api = ApiMessageType.fromApiKey(range.get("apiKey").shortValue()).name;
+            int first = api.equals("Produce") ? 3 : range.get("minVersion").asInt(), last = range.get("maxVersion").asInt();
+            String entry = api + " " + (first == last ? first : first + "-" + last);
+            if (!cases.contains(api)) {
+                untested.add(api);
+            }
+            if (!manual.contains(" " + entry + ",") && !manual.contains(" " + entry + " |")) {
+                undocumented.add(entry);
+            }
+        }
+        s.note("advertised without a case", () -> untested);
+        s.note("advertised but not in the manual", () -> undocumented);
     }
 
     private static Map<Short, JsonNode> advertised(Scenario s) throws Exception {

@@ -189,9 +189,9 @@ def records(s: Scenario) -> None:
 def errors(s: Scenario) -> None:
     s.topic(1, max_message_bytes="50000", cleanup_policy="compact")
     s.note("too large", lambda: s.send([{"key": "k", "value": "x" * 51_000}], acks=-1))
-    s.note("no key", lambda: s.send([{"value": "v"}], acks=-1))
     s.note("beyond the end", lambda: s.read(1, 100, auto_offset_reset="error"))
     s.note("end of partition", lambda: s.read(1, enable_partition_eof=True))
+    s.note("no key", lambda: s.send([{"value": "v"}], acks=-1))
     unknown = s.consumer()
     unknown.subscribe([f"{s.name}-unknown"])
     s.note("unknown topic", lambda: s.poll(unknown, 1))

@@ -35,6 +35,7 @@ def observe(system: Kafka | Pubsub, pattern: str) -> tuple[dict[str, str], list[
     """Run the scenarios, and return their observations and the Java client's log."""
     brokers = ",".join(system.kafka)
     options = [f"-Dreference={isinstance(system, Kafka)}", f"-Dsasl={system.sasl}", f"-Ddeadline={DEADLINE}"]
+    options.append(f"-Dmanual={MANUAL}")
     command = [*JAVA, *options, "Supervised", "Differential", brokers, pattern]
     found = librdkafka_scenarios.run(brokers, pattern, DEADLINE)
     with tempfile.TemporaryFile("w+") as log:
