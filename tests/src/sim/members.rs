@@ -2,11 +2,13 @@
 //! them and to brokers, a partition has one of them (G1), and in the end everything is processed (G2).
 
 mod kafka;
+mod subscriber;
 
 use super::checks::groups::GroupChecks;
 use super::checks::{Checked, ensure};
 use super::world::{Flow, World};
 use pubsub_core::control::Ticket;
+use pubsub_core::group::kafka::Annotation;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Held, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::invariants::Invariant;
@@ -39,6 +41,8 @@ struct Member {
     waiting: Option<(u64, u64)>,
     rests_until: u64,
     kafka: Option<kafka::Client>,
+    /// Whether it uses Kafka's consumer protocol.
+    is_subscriber: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -46,6 +50,7 @@ enum Asked {
     Join { topic: TopicId },
     Commit { member_epoch: u64, partition: TopicPartition, offset: i64 },
     Leave,
+    Heartbeat,
 }
 
 /// A request that is not answered.
@@ -74,6 +79,8 @@ pub struct Members {
     pub fenced: u64,
     /// Those that are Kafka clients.
     pub kafka: kafka::KafkaSide,
+    /// How many of every three new consumers use Kafka's consumer protocol.
+    pub subscribers_of_three: u64,
 }
 
 fn group() -> GroupId {
@@ -94,7 +101,9 @@ impl Members {
 
     fn born(&mut self) -> Member {
         self.lives += 1;
-        Member { name: format!("c{}", self.lives), kafka: self.kafka.client(self.lives), ..Member::default() }
+        let (kafka, is_subscriber) =
+            (self.kafka.client(self.lives), self.lives % 3 + self.subscribers_of_three > 2);
+        Member { name: format!("c{}", self.lives), kafka, is_subscriber, ..Member::default() }
     }
 
     /// Returns whether a consumer takes a partition for its own.
@@ -170,6 +179,7 @@ impl World {
             return self.kafka_acts(which);
         }
         match self.rng.below(10) {
+            0..4 if self.members.list[which].is_subscriber => self.subscriber_beats(which, false),
             0..4 => self.member_joins(which),
             4..7 => self.member_reads(which),
             _ => {
@@ -257,7 +267,7 @@ impl World {
             member_epoch: Some(member_epoch),
             again: false,
             instance: None,
-            annotation: None,
+            annotation: member.is_subscriber.then(Annotation::default),
         };
         let ticket = self.note_ask(which, Asked::Commit { member_epoch, partition, offset });
         Some((ticket, request))
@@ -278,6 +288,11 @@ impl World {
     pub(crate) fn member_leaves(&mut self, which: usize) {
         if self.members.list[which].kafka.is_some() {
             return self.kafka_exits(which, true);
+        }
+        if self.members.list[which].is_subscriber {
+            self.subscriber_beats(which, true);
+            self.members.list[which] = self.members.born();
+            return;
         }
         let member = &self.members.list[which];
         let (name, member_epoch) = (consumer(&member.name), member.epochs.values().max().copied());
@@ -306,6 +321,9 @@ impl World {
         let which = members.list.iter().position(current);
         if let Some(which) = which {
             members.list[which].waiting = None;
+            if matches!(ask.what, Asked::Heartbeat) {
+                return self.subscriber_answered(which, &ask, result);
+            }
         }
         match (&ask.what, result) {
             (
@@ -349,11 +367,11 @@ impl World {
                     members.checks.acknowledged(&ask.name, *member_epoch, *partition, *offset)?;
                 }
                 members.tell(*partition, *offset);
-                if let Some(which) = which {
+                if let Some(which) = which.filter(|which| !members.list[*which].is_subscriber) {
                     members.list[which].leases.insert(partition.topic, ask.sent + LEASE_MS);
                 }
             }
-            (Asked::Join { .. } | Asked::Leave, Ok(_)) | (_, Err(_)) => {}
+            (Asked::Join { .. } | Asked::Leave | Asked::Heartbeat, Ok(_)) | (_, Err(_)) => {}
         }
         Ok(())
     }
@@ -377,7 +395,9 @@ impl World {
             shared.iter().find(behind).copied()
         };
         let mut turn = 0;
-        let done = self.run_until(FINISH_MS, |world| {
+        // A subscriber's session is four and a half times as long.
+        let finish_ms = if self.members.subscribers_of_three > 0 { 5 * FINISH_MS } else { FINISH_MS };
+        let done = self.run_until(finish_ms, |world| {
             turn += 1;
             world.member_acts(turn % MEMBERS);
             left(world).is_none()

@@ -33,7 +33,7 @@ pub const MIXES: [Scenario; 6] = [
 ];
 
 /// The named courses of events that break naive designs.
-pub const NAMED: [Scenario; 59] = [
+pub const NAMED: [Scenario; 61] = [
     three("split_brain_classic_bully", election::split_brain_classic_bully),
     three("late_coordinator_message", election::late_coordinator_message),
     three("promise_forgotten_on_crash", election::promise_forgotten_on_crash),
@@ -76,6 +76,8 @@ pub const NAMED: [Scenario; 59] = [
     three("group_of_two_topics_loses_members", groups::group_of_two_topics_loses_members),
     three("kafka_members_rebalance", groups::kafka_members_rebalance),
     three("kafka_members_under_faults", groups::kafka_members_under_faults),
+    three("kafka_subscribers_rebalance", groups::kafka_subscribers_rebalance),
+    three("kafka_subscribers_under_faults", groups::kafka_subscribers_under_faults),
     three("workers_of_lost_coordinators", groups::workers_of_lost_coordinators),
     three("voter_replaced_in_one_step", bad_days::voter_replaced_in_one_step),
     three("cpu_starved_wakes_and_campaigns", bad_days::cpu_starved_wakes_and_campaigns),

@@ -66,6 +66,8 @@ scenarios! {
     group_of_two_topics_loses_members
     kafka_members_rebalance
     kafka_members_under_faults
+    kafka_subscribers_rebalance
+    kafka_subscribers_under_faults
     workers_of_lost_coordinators
     voter_replaced_in_one_step
     cpu_starved_wakes_and_campaigns

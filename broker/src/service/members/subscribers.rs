@@ -56,7 +56,7 @@ impl Service {
             let image = self.broker.image().ok_or(GroupError::Unavailable)?;
             let names = image.topics.values().map(|entry| entry.name.as_str());
             names
-                .filter(|name| pattern.is_match(name))
+                .filter(|name| pattern.is_match(name) && cx.topic_permissions(name).read)
                 .for_each(|name| add(self.topic_to_read(cx, name).ok()));
         }
         Ok(topics.into_iter().collect())

@@ -25,6 +25,8 @@ pub(in crate::group) struct Header {
     protocol: String,
     /// The leader's name.
     leader: Option<ConsumerId>,
+    /// Whether the members' shares are those of this generation.
+    is_assigned: bool,
 }
 
 /// One member's record.
@@ -38,6 +40,9 @@ pub(in crate::group) struct Member {
     /// Whether it has joined in the current rebalance.
     #[serde(skip)]
     has_joined: bool,
+    /// Whether it has yet to learn of the generation that it joined.
+    #[serde(skip)]
+    is_unaware: bool,
     #[serde(skip)]
     expires: Mono,
     /// The size of its record.
@@ -133,9 +138,18 @@ impl Group {
         let known = self.members.get(&name);
         let session_ms = session_ms.clamp(GROUP_SESSION_MS_MIN, GROUP_SESSION_MS_MAX);
         let share = known.map(|known| known.share.clone()).unwrap_or_default();
-        let (has_joined, expires) = (false, now + session_ms);
-        let member =
-            Member { profile, protocols, session_ms, rebalance_ms, share, has_joined, expires, bytes: 0 };
+        let (has_joined, is_unaware, expires) = (false, false, now + session_ms);
+        let member = Member {
+            profile,
+            protocols,
+            session_ms,
+            rebalance_ms,
+            share,
+            has_joined,
+            is_unaware,
+            expires,
+            bytes: 0,
+        };
         let member = member.measured()?;
         if others().map(|other| other.bytes).sum::<usize>() + member.bytes > GROUP_BYTES_MAX {
             return Err(GroupError::Full);
@@ -163,22 +177,29 @@ impl Group {
         before.protocols == after.protocols && !(is_stable && is_leader)
     }
 
-    /// A member that still waits in its join counts as joined in any rebalance, also in one that began meanwhile.
+    /// A member learns of the generation that it joined even if the next rebalance has begun: its share may revoke something.
     pub(in crate::group) fn await_join(&mut self, now: Mono, id: &ConsumerId) -> Result<Outcome, GroupError> {
-        self.renew(now, id)?.has_joined = true;
+        let has_leader = self.leader().is_some();
+        let member = self.renew(now, id)?;
+        member.has_joined |= !(member.is_unaware && has_leader);
         self.complete(now);
-        let Header { generation, state, protocol, leader, .. } = &self.header;
-        let leader = leader.as_ref().and_then(|name| self.members.get(name));
-        let Some(leader) = leader.filter(|_| *state != State::Preparing) else { return Ok(Outcome::Pending) };
+        let member = self.renew(now, id)?;
+        let is_over = std::mem::take(&mut member.is_unaware) || self.header.state != State::Preparing;
+        let Some(leader) = self.leader().filter(|_| is_over) else { return Ok(Outcome::Pending) };
+        let Header { generation, protocol, is_assigned, .. } = &self.header;
         let members = self.members.values().filter(|_| leader.profile.id == *id);
         let input = |member: &Member| member.input(protocol).cloned().unwrap_or_default();
         Ok(Outcome::Joined(Generation {
             number: *generation,
             protocol: protocol.clone(),
             leader: leader.profile.id.clone(),
-            is_assigned: *state == State::Stable,
+            is_assigned: *is_assigned,
             members: members.map(|member| (member.profile.id.clone(), input(member))).collect(),
         }))
+    }
+
+    fn leader(&self) -> Option<&Member> {
+        self.members.get(self.header.leader.as_ref()?)
     }
 
     pub(in crate::group) fn sync(
@@ -187,7 +208,11 @@ impl Group {
         (id, generation): (&ConsumerId, i32),
         shares: Vec<(ConsumerId, Share)>,
     ) -> Result<Outcome, GroupError> {
-        self.heartbeat(now, (id, generation))?;
+        match self.heartbeat(now, (id, generation)) {
+            // A leader that has revoked something joins again at once, before the others have asked again.
+            Err(GroupError::Rebalancing) if self.header.is_assigned => {}
+            checked => checked?,
+        }
         let name = split(id).0;
         if self.header.state == State::Completing {
             if self.header.leader.as_ref() != Some(&name) {
@@ -209,7 +234,7 @@ impl Group {
             return Err(GroupError::Full);
         }
         self.changed.extend(assigned.keys().cloned());
-        (self.members, self.header.state) = (assigned, State::Stable);
+        (self.members, self.header.state, self.header.is_assigned) = (assigned, State::Stable, true);
         Ok(())
     }
 
@@ -292,6 +317,8 @@ impl Group {
         self.header.leader = leader.or(Some(first.clone()));
         self.header.protocol = self.elected_protocol();
         self.header.generation = self.header.generation.checked_add(1).unwrap_or(1);
+        self.header.is_assigned = false;
+        self.members.values_mut().for_each(|member| member.is_unaware = true);
         self.enter(now, State::Completing);
     }
 

@@ -73,10 +73,14 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::ListGroups => groups::describe::Filter::read(from, v).map(|read| text((read, "orders"))),
         Api::OffsetDelete => groups::offsets::delete(from).map(text),
         Api::ConsumerGroupHeartbeat => groups::consumer::Heartbeat::read(from, v).map(text),
-        // The inner lists of a topic do not add to the response.
+        // The inner lists of a topic, like the names that filter its settings, do not add to the response.
         Api::CreateTopics => Ok(admin::create_topics(from)?.0.iter().map(|topic| text(topic.name)).collect()),
         Api::DeleteTopics => admin::delete_topics(from, v).map(text),
-        Api::DescribeConfigs => admin::configs::describe_configs(from).map(text),
+        Api::DescribeConfigs => Ok(admin::configs::describe_configs(from)?
+            .0
+            .iter()
+            .map(|(resource, _names)| text(resource))
+            .collect()),
         Api::AlterConfigs => admin::configs::alter_configs(from, false).map(text),
         Api::IncrementalAlterConfigs => admin::configs::alter_configs(from, true).map(text),
         Api::CreatePartitions => cluster::CreatePartitions::read(from).map(text),

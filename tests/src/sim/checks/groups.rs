@@ -91,6 +91,11 @@ impl GroupChecks {
         Ok(())
     }
 
+    /// Returns the committed position of a partition, or −1.
+    pub fn position_of(&self, partition: TopicPartition) -> i64 {
+        self.positions.get(&partition).copied().unwrap_or(-1)
+    }
+
     /// Checks a commit that was taken from a member.
     ///
     /// # Errors
@@ -102,7 +107,7 @@ impl GroupChecks {
         partition: TopicPartition,
         offset: i64,
     ) -> Checked {
-        let position = self.positions.get(&partition).copied().unwrap_or(-1);
+        let position = self.position_of(partition);
         ensure(position >= offset, Invariant::G2, || {
             format!("{offset} of partition {partition} was acknowledged, {position} is committed")
         })?;

@@ -75,7 +75,7 @@ impl Member {
         self.kafka.as_mut().expect("a Kafka consumer")
     }
 
-    fn give_up_partitions(&mut self) {
+    pub(super) fn give_up_partitions(&mut self) {
         self.owned.clear();
         self.leases.clear();
     }

@@ -112,6 +112,18 @@ pub(super) fn kafka_members_under_faults(world: &mut World) -> Flow {
     ordinary(world)
 }
 
+/// As [`group_of_two_topics_loses_members`], with only consumers that use Kafka's consumer protocol.
+pub(super) fn kafka_subscribers_rebalance(world: &mut World) -> Flow {
+    world.members.subscribers_of_three = 3;
+    group_of_two_topics_loses_members(world)
+}
+
+/// The ordinary mix of faults, with both of Kafka's protocols and another consumer in one group.
+pub(super) fn kafka_subscribers_under_faults(world: &mut World) -> Flow {
+    (world.members.kafka.of_three, world.members.subscribers_of_three) = (1, 1);
+    ordinary(world)
+}
+
 /// Workers take single records, finish some, fail, and vanish with others, while one coordinator after the other is lost.
 pub(super) fn workers_of_lost_coordinators(world: &mut World) -> Flow {
     world.create_topic("orders", 1, 3, 2)?;

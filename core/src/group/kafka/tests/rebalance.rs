@@ -89,6 +89,16 @@ fn the_leader_gets_every_input_and_each_member_its_share_and_commits_are_fenced(
 }
 
 #[test]
+fn a_slow_member_gets_its_share_although_the_leader_has_joined_again() {
+    let (a, b) = (id("a"), id("b"));
+    let (mut world, generation) = World::of_two(&a, &b);
+    assert_eq!(world.join(&a, false), Ok(None));
+    let joined = world.joined(Operation::AwaitJoin(b.clone())).unwrap().unwrap();
+    assert_eq!(world.sync(&b, &joined), Ok(Some(share(&b, generation))));
+    assert_eq!(world.heartbeat(&b, generation), Err(GroupError::Rebalancing));
+}
+
+#[test]
 fn a_rebalance_does_not_wait_longer_than_its_timeout_for_a_join_or_for_the_assignment() {
     let (a, b) = (id("a"), id("b"));
     let (mut world, old) = World::of_two(&a, &b);

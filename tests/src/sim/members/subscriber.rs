@@ -1,0 +1,78 @@
+//! Consumers that use Kafka's consumer protocol (KIP-848). They share the group and its checks with the other consumers.
+
+use super::{Ask, Asked, LEASE_MS, consumer, group};
+use crate::sim::checks::Checked;
+use crate::sim::world::World;
+use pubsub_core::group::kafka::{Heartbeat, Operation, Outcome, Profile, Subscription};
+use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::ids::{Offset, TopicPartition};
+
+/// Longer than any run, so that only its session ends a membership.
+const REBALANCE_MS: u64 = 3_600_000;
+
+impl World {
+    /// Joins or sends a heartbeat, or with `leaves` leaves the group.
+    pub(super) fn subscriber_beats(&mut self, which: usize, leaves: bool) {
+        let Some(image) = self.image() else { return };
+        let count = |topic| Some((topic, u32::try_from(image.topics.get(&topic)?.partitions.len()).ok()?));
+        let topics = self.shared_topics().into_iter().filter_map(count).collect();
+        let member = &self.members.list[which];
+        let epoch =
+            member.epochs.values().max().map_or(0, |epoch| i32::try_from(*epoch).expect("a short run"));
+        let (client_id, host, assignor) = Default::default();
+        let heartbeat = Heartbeat {
+            profile: Profile { id: consumer(&member.name), client_id, host, assignor },
+            instance: None,
+            epoch: if leaves { -1 } else { epoch },
+            rebalance_ms: Some(REBALANCE_MS),
+            subscription: Subscription::default(),
+            topics,
+            owned: Some(member.owned.keys().map(|at| (at.topic, at.partition)).collect()),
+        };
+        let ticket = self.note_ask(which, Asked::Heartbeat);
+        self.members.list[which].waiting = Some((ticket.0, self.now));
+        let operation = Operation::ConsumerHeartbeat(heartbeat);
+        self.send_to_coordinator(0, ticket, GroupRequest::Kafka { group: group(), operation });
+    }
+
+    /// A subscriber takes the response to its latest heartbeat.
+    pub(super) fn subscriber_answered(
+        &mut self,
+        which: usize,
+        ask: &Ask,
+        result: Result<GroupReply, GroupError>,
+    ) -> Checked {
+        let (void, now, topics) = (self.groups_are_excused(), self.now, self.shared_topics());
+        let members = &mut self.members;
+        let (epoch, partitions) = match result {
+            Ok(GroupReply::Kafka {
+                outcome: Outcome::Assigned { epoch, partitions: Some(partitions), .. },
+            }) => (epoch, partitions),
+            Err(GroupError::UnknownMember | GroupError::Fenced) => {
+                members.fenced += 1;
+                members.list[which].give_up_partitions();
+                members.list[which].epochs.clear();
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        members.list[which].owned.retain(|at, _| partitions.contains(&(at.topic, at.partition)));
+        for at in partitions.into_iter().map(|(topic, partition)| TopicPartition { topic, partition }) {
+            // This stands in for the client's `OffsetFetch`.
+            let committed = members.checks.position_of(at);
+            members.tell(at, committed);
+            members.list[which]
+                .owned
+                .entry(at)
+                .or_insert(Offset::try_from(committed + 1).unwrap_or_default());
+        }
+        for topic in topics {
+            members.list[which].epochs.insert(topic, epoch.unsigned_abs().into());
+            members.list[which].leases.insert(topic, ask.sent + LEASE_MS);
+            if !void {
+                members.exclusive(which, topic, now)?;
+            }
+        }
+        Ok(())
+    }
+}
