@@ -217,11 +217,11 @@ impl Members {
     /// Returns the partitions that a member was assigned when it joined.
     ///
     /// # Errors
-    /// [`MemberError::Unknown`], or [`MemberError::Rejoin`] for another generation.
+    /// [`MemberError::Unknown`], or [`MemberError::StaleGeneration`].
     pub fn assignment(&self, member: &MemberId, generation: i32) -> Result<Assignment, MemberError> {
         let member = self.members.get(member).ok_or(MemberError::Unknown)?;
         if member.generation() != generation {
-            return Err(MemberError::Rejoin);
+            return Err(MemberError::StaleGeneration);
         }
         let topics = member.shares.iter().map(|it| (it.subscribed.name.clone(), it.partitions.clone()));
         let (protocol, missing) = (member.protocol.clone(), member.options.missing.clone());

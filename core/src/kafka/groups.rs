@@ -94,7 +94,8 @@ fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {
     let version = from.i16()?;
     let topics = repeats::unique(from.list(Reader::string)?.unwrap_or_default());
     let _own_data = from.bytes()?;
-    let owned = if version >= 1 { partitions(&mut from)? } else { Vec::new() };
+    // segmentio/kafka-go announces version 1, and omits its list.
+    let owned = if version >= 1 { partitions(&mut from).unwrap_or_default() } else { Vec::new() };
     let mut owned: BTreeMap<_, _> = owned.into_iter().collect();
     let with_owned = |name: &str| {
         let indices = owned.remove(name).into_iter().flatten().map(i32::cast_unsigned);

@@ -100,7 +100,7 @@ fn a_revoked_partition_moves_only_after_its_owner_joins_without_it() {
     assert_eq!(world.heartbeat("a", first), Err(MemberError::Rejoin));
     let (second, kept) = world.join("a", &[0, 1]);
     assert_eq!(world.heartbeat("a", first), Err(MemberError::StaleGeneration));
-    assert_eq!(world.members.assignment(&id("a"), first), Err(MemberError::Rejoin));
+    assert_eq!(world.members.assignment(&id("a"), first), Err(MemberError::StaleGeneration));
     assert_eq!(world.heartbeat("a", second), Err(MemberError::Rejoin));
     assert_eq!(world.join("b", &[]).1, NONE, "a heartbeat gave it away");
     assert_eq!(world.commit("a", second, 1 - kept[0]), Ok(()));

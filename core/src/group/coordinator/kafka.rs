@@ -100,8 +100,10 @@ impl Groups {
             _ => {}
         }
         let topics: BTreeSet<TopicId> = partitions.iter().map(|(topic, _)| *topic).collect();
-        let is_in_use =
-            |topic: &TopicId| self.reads(group, *topic) || self.work.is_in_use(group, Some(*topic));
+        let is_read = |topic| {
+            self.rebalances.get(group).map_or_else(|| self.reads(group, topic), |it| it.may_read(topic))
+        };
+        let is_in_use = |topic: &TopicId| is_read(*topic) || self.work.is_in_use(group, Some(*topic));
         let in_use: BTreeSet<TopicId> = topics.into_iter().filter(is_in_use).collect();
         for (topic, partition) in partitions.iter().filter(|(topic, _)| !in_use.contains(topic)) {
             self.next.records.extend(self.work.forget_one(&(group.clone(), *topic), *partition));

@@ -8,7 +8,7 @@ use super::{Generation, Join, MemberDetails, Opaque, Outcome, Profile, Share, St
 use crate::Mono;
 use crate::group::records::{self, Record};
 use crate::group::{GroupError, GroupMember};
-use crate::ids::{ConsumerId, GroupId};
+use crate::ids::{ConsumerId, GroupId, TopicId};
 use crate::limits::{GROUP_RECORD_BYTES_MAX, GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -357,6 +357,12 @@ impl Group {
     pub(in crate::group) fn snapshot(&self, group: &GroupId) -> impl Iterator<Item = Record> {
         let members = self.members.iter().map(|(name, member)| records::of_member(group, name, Some(member)));
         members.chain([records::of_rebalance(group, Some(&self.header))])
+    }
+
+    /// Returns whether a member has a partition of a topic, or may be about to get one.
+    pub(in crate::group) fn may_read(&self, topic: TopicId) -> bool {
+        let mut partitions = self.members.values().flat_map(|member| &member.share.partitions);
+        self.header.state != State::Stable || partitions.any(|(of, _)| *of == topic)
     }
 
     pub(in crate::group) fn summary(&self) -> Summary {

@@ -106,6 +106,12 @@ pub struct Described {
     pub topics: BTreeMap<TopicId, String>,
 }
 
+impl Described {
+    fn has_subscribers(&self) -> bool {
+        self.group.summary.as_ref().is_some_and(|summary| summary.has_subscribers)
+    }
+}
+
 /// A group's name, and its description or why there is none.
 pub type Named = (String, Result<Described, Code>);
 
@@ -159,7 +165,11 @@ pub fn classic(to: &mut Writer, v: i16, all: &[Named]) {
         to.i32(0);
     }
     to.list(all, |to, (name, result)| {
-        let (described, code) = (result.as_ref().unwrap_or(&nothing), result.as_ref().err().copied());
+        // Older clients have no other way to see a group of the consumer protocol.
+        let result = result.as_ref().map_err(|code| *code).and_then(|described| {
+            if v >= 6 && described.has_subscribers() { Err(Code::GroupIdNotFound) } else { Ok(described) }
+        });
+        let (described, code) = (result.unwrap_or(&nothing), result.err());
         let summary = described.group.summary.as_ref();
         let (state, kind) = match code {
             // A coordinator of 0.2.0 sends no summary.
@@ -206,8 +216,7 @@ pub fn consumer(to: &mut Writer, v: i16, all: &[Named]) {
     let nothing = Described::default();
     to.i32(0).list(all, |to, (name, result)| {
         let result = result.as_ref().map_err(|code| *code).and_then(|described| {
-            let is_consumer_type = described.group.summary.as_ref().is_some_and(|it| it.has_subscribers);
-            if is_consumer_type { Ok(described) } else { Err(Code::GroupIdNotFound) }
+            if described.has_subscribers() { Ok(described) } else { Err(Code::GroupIdNotFound) }
         });
         let (described, code) = (result.unwrap_or(&nothing), result.err().unwrap_or_default());
         let (summary, epoch) =
