@@ -19,7 +19,6 @@ use pubsub_core::limits::PUBLISH_TIMEOUT_MS_DEFAULT;
 use pubsub_core::peer::{Change, TopicChange};
 use pubsub_core::wire::admin::{CreateTopicRequest, TopicSettings};
 use pubsub_core::wire::error::{Detail, ErrorCode};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -75,7 +74,6 @@ impl Conversation {
     fn describe_configs(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
         let (resources, with_synonyms) = configs::describe_configs(request)?;
         let all = resources.into_iter().map(|((kind, name), wanted)| {
-            let wanted = BTreeSet::from_iter(wanted);
             let is_wanted = |config: &Config| wanted.is_empty() || wanted.contains(config.name);
             let result = self.configs(kind, name).map(|all| all.into_iter().filter(is_wanted).collect());
             OfResource { kind, name: name.to_owned(), result }

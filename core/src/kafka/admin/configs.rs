@@ -6,7 +6,7 @@ use crate::control::kafka_settings::{self, DEFINITIONS, Edit, Kind};
 use crate::kafka::codec::{Malformed, Reader, Writer};
 use crate::kafka::{Code, repeats};
 use crate::limits::{GROUP_SESSION_MS_MAX, GROUP_SESSION_MS_MIN, min_isr_default};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The resource type of a topic.
 pub const OF_TOPIC: i8 = 2;
@@ -107,7 +107,7 @@ impl Config {
 }
 
 /// A resource's type and name, and the names of the wanted settings; all are wanted if there are none.
-pub type Wanted<'a> = ((i8, &'a str), Vec<&'a str>);
+pub type Wanted<'a> = ((i8, &'a str), BTreeSet<&'a str>);
 
 /// Reads a DescribeConfigs request, and whether it asks for synonyms.
 ///
@@ -115,11 +115,14 @@ pub type Wanted<'a> = ((i8, &'a str), Vec<&'a str>);
 /// [`Malformed`].
 pub fn describe_configs<'a>(from: &mut Reader<'a>) -> Result<(Vec<Wanted<'a>>, bool), Malformed> {
     let resources = from.list(|from| {
-        let wanted = ((from.i8()?, from.string()?), from.list(Reader::string)?.unwrap_or_default());
+        let wanted = (
+            (from.i8()?, from.string()?),
+            BTreeSet::from_iter(from.list(Reader::string)?.unwrap_or_default()),
+        );
         from.tags()?;
         Ok(wanted)
     });
-    let resources = repeats::merged(resources?.unwrap_or_default(), |first: &mut Vec<_>, later| {
+    let resources = repeats::merged(resources?.unwrap_or_default(), |first: &mut BTreeSet<_>, later| {
         if first.is_empty() || later.is_empty() { first.clear() } else { first.extend(later) }
     });
     Ok((resources, from.bool()?))

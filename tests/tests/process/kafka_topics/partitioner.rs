@@ -30,22 +30,22 @@ async fn the_broker_chooses_as_java_does_and_refuses_a_key_in_another_partition(
         for content in [keyed(key), batch(&[key, key])] {
             assert_eq!(topic.post(2, "", content).await.unwrap().expect(200)["partition"], partition);
         }
-        topic.post(2, &format!("partition={partition}"), keyed(key)).await.unwrap().expect(200);
+        topic.post(2, &format!("?partition={partition}"), keyed(key)).await.unwrap().expect(200);
     }
     let many = json!({"records": [{"key": "21", "value": 1}, {"key": "abc", "value": 1}]}).to_string();
     let lines = "{\"key\": \"21\", \"value\": 1}\n{\"key\": \"abc\", \"value\": 1}";
     for (query, content) in [
-        ("partition=0", keyed("abc")),
-        ("partition=0&partitioner=crc32c", keyed("abc")),
-        ("partition=0&delay_ms=1", keyed("abc")),
-        ("partition=0", Content::json(many)),
-        ("partition=0", Content::of(NDJSON, lines)),
+        ("?partition=0", keyed("abc")),
+        ("?partition=0&partitioner=crc32c", keyed("abc")),
+        ("?partition=0&delay_ms=1", keyed("abc")),
+        ("?partition=0", Content::json(many)),
+        ("?partition=0", Content::of(NDJSON, lines)),
         ("", batch(&["21", "abc"])),
     ] {
         let problem = topic.post(2, query, content).await.unwrap().expect_problem(422, "VALIDATION_FAILED");
         assert!(problem.to_string().contains("murmur2"), "{problem}");
     }
-    let keyless = topic.post(2, "partition=0", Content::json(r#"{"value": 1}"#)).await.unwrap().expect(200);
+    let keyless = topic.post(2, "?partition=0", Content::json(r#"{"value": 1}"#)).await.unwrap().expect(200);
     assert_eq!(keyless["offset"], 4, "the refused requests stored nothing");
 }
 
