@@ -30,6 +30,7 @@ class Pubsub(Cluster):
     def _start(self, name: str, command: str, environment: dict[str, str]) -> None:
         # With the default timeouts, the load of many JVM threads on a small machine can cause a failover.
         more = {"PUBSUB_KAFKA_AUTO_CREATE_TOPICS": "true", "PUBSUB_TIMEOUT_SCALE": "3"}
+        more["PUBSUB_KAFKA_OUTSIDE_ADVERTISED"] = self.outside[1]
         super()._start(name, command, {**environment, **more})
 
     @property

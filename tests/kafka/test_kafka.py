@@ -242,8 +242,8 @@ def test_tools_make_describe_and_delete_topics(cluster: Cluster) -> None:
     make(name, {"retention.ms": "60000"})
     with pytest.raises(confluent_kafka.KafkaException, match="TOPIC_ALREADY_EXISTS"):
         make(name, {})
-    with pytest.raises(confluent_kafka.KafkaException, match="segment.ms=1 is not supported"):
-        make(f"{name}-segments", {"segment.ms": "1"})
+    with pytest.raises(confluent_kafka.KafkaException, match="INVALID_CONFIG.*no.such"):
+        make(f"{name}-unknown", {"no.such": "1"})
     resource = confluent_kafka.admin.ConfigResource("topic", name)
     described = admin.describe_configs([resource], request_timeout=20)[resource].result(20)
     assert described["retention.ms"].value == "60000"

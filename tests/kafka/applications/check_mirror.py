@@ -57,6 +57,7 @@ def test_records_settings_and_group_offsets_are_copied(source: Target, target: T
 
     source.await_coordinator("billing")
     commit(80)
+    before = set(target.admin.list_topics(timeout=DEADLINE).topics)
     programs.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", programs.file("mm2.properties", configuration(source, target)),
                   "--clusters", "pubsub")
     for topic in ["orders", "customers"]:
@@ -78,6 +79,9 @@ def test_records_settings_and_group_offsets_are_copied(source: Target, target: T
     commit(101)
     programs.wait("the final offsets are translated", lambda: target.committed("billing", "orders") == {0: 71, 1: 71})
     programs.kill("mirror")
+    (own_topics,) = re.findall(r"--delete --topic '(.*)'", GUIDE.read_text())
+    created = set(target.admin.list_topics(timeout=DEADLINE).topics) - before
+    assert {topic for topic in created if not re.fullmatch(own_topics, topic)} == {"orders", "customers"}
     target.send("orders", [{"value": "first in Pubsub", "partition": 0}])
     with closing(target.consumer("billing", **{"auto.offset.reset": "earliest"})) as consumer:
         consumer.subscribe(["orders"])

@@ -7,7 +7,7 @@ import re
 from contextlib import closing
 
 import pytest
-from target import Programs, Target
+from target import Programs, Target, pubsub
 
 CLASSES = {
     "topics": "org.apache.kafka.tools.TopicCommand",
@@ -24,7 +24,7 @@ CLASSES = {
     "broker-api-versions": "org.apache.kafka.tools.BrokerApiVersionsCommand",
 }
 #: Some tools report an error and still exit with 0.
-ERROR = re.compile(r"Error|Exception|failed|error: ")
+ERROR = re.compile(r"Error|Exception| failed|error: ")
 
 
 class Tools:
@@ -120,6 +120,8 @@ def test_offsets_and_record_deletion(target: Target, programs: Programs, tools: 
 
 
 def test_reassignment_and_election(target: Target, programs: Programs, tools: Tools) -> None:
+    if target.external:
+        pytest.skip("the external port shows a single broker")
     tools.run("topics --create --topic moved --replica-assignment 1:2")
     tools.shows("topics --describe --topic moved", "Leader: 1 Replicas: 1,2")
     target.send("moved", [{"value": "v"}] * 10)
@@ -139,12 +141,16 @@ def test_reassignment_and_election(target: Target, programs: Programs, tools: To
     assert '"partition":"moved-0"' in tools.attempt("log-dirs --describe --topic-list moved --broker-list 3")[1]
 
 
-def test_cluster(tools: Tools) -> None:
+def test_cluster(target: Target, tools: Tools) -> None:
+    brokers = 1 if target.external else 3
     assert "Cluster ID: " in tools.run("cluster cluster-id")
-    assert len(re.findall(r"^\d 127.0.0.1 ", tools.run("cluster list-endpoints"), re.MULTILINE)) == 3
-    assert tools.run("broker-api-versions").count("Produce(0): ") == 3
+    assert len(re.findall(r"^\d+ 127.0.0.1 ", tools.run("cluster list-endpoints"), re.MULTILINE)) == brokers
+    assert tools.run("broker-api-versions").count("Produce(0): ") == brokers
 
 
-def test_acls(target: Target, tools: Tools) -> None:
-    output = tools.attempt("acls --list")[1]
-    assert ("operation=WRITE, permissionType=ALLOW" if target.password else "SecurityDisabledException") in output
+def test_acls(target: Target, programs: Programs) -> None:
+    if target.password:
+        administrator = Target(target.cluster, pubsub(target.cluster, "token").strip())
+        assert "operation=WRITE, permissionType=ALLOW" in Tools(administrator, programs).run("acls --list")
+    else:
+        assert "SecurityDisabledException" in Tools(target, programs).attempt("acls --list")[1]

@@ -1,4 +1,4 @@
-"""Each test of an application runs twice: with default settings, and with authentication and SASL."""
+"""Each test of an application runs with default settings, with authentication and SASL, and through the external port."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from reference import Kafka, Pubsub
 from target import Programs, Target, new_token
 
 
-@pytest.fixture(scope="session", params=["kafka"] if os.environ.get("AGAINST_KAFKA") else ["default", "sasl"])
+@pytest.fixture(scope="session", params=["kafka"] if os.environ.get("AGAINST_KAFKA") else ["default", "sasl", "external"])
 def target(request: pytest.FixtureRequest) -> Iterator[Target]:
     with closing(Kafka() if request.param == "kafka" else Pubsub(auth="on" if request.param == "sasl" else "off")) as cluster:
-        yield Target(cluster, new_token(cluster) if request.param == "sasl" else "")
+        yield Target(cluster, new_token(cluster) if request.param == "sasl" else "", request.param == "external")
 
 
 @pytest.fixture

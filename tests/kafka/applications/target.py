@@ -6,7 +6,7 @@ import json
 import os
 import subprocess
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Callable, TypeVar
 
@@ -45,9 +45,9 @@ def new_token(cluster: Pubsub) -> str:
 class Target:
     """The settings that reach a cluster, and a librdkafka client to prepare and inspect it."""
 
-    def __init__(self, cluster: Kafka | Pubsub, password: str = "") -> None:
-        self.cluster, self.password = cluster, password
-        self.brokers = ",".join(cluster.kafka)
+    def __init__(self, cluster: Kafka | Pubsub, password: str = "", external: bool = False) -> None:
+        self.cluster, self.password, self.external = cluster, password, external
+        self.brokers = cluster.outside[1] if external else ",".join(cluster.kafka)
         self.java: dict[str, Any] = {}
         self._librdkafka: dict[str, Any] = {"bootstrap.servers": self.brokers, "log_level": 0}
         if password:
@@ -94,6 +94,7 @@ class Target:
         return sorted(found, key=lambda message: (message.partition(), message.offset()))
 
     def committed(self, group: str, topic: str) -> dict[int, int]:
+        self.await_coordinator(group)
         partitions = [TopicPartition(topic, index) for index in self.partitions(topic)]
         with closing(self.consumer(group)) as consumer:
             found = consumer.committed(partitions, DEADLINE) if partitions else []
@@ -101,8 +102,13 @@ class Target:
 
     def await_coordinator(self, group: str) -> None:
         """Wait until a group's coordinator is ready. librdkafka's admin client does not retry, and can crash after such errors."""
-        with closing(self.consumer(group)) as consumer:
-            consumer.committed([TopicPartition("any", 0)], DEADLINE)
+
+        def ready() -> bool | None:
+            with closing(self.consumer(group)) as consumer, suppress(KafkaException):
+                return bool(consumer.committed([TopicPartition("any", 0)], DEADLINE))
+            return None
+
+        eventually("the coordinator is ready", ready, DEADLINE)
 
     def shares(self, group: str) -> list[int]:
         """Return how many partitions each member of a stable group has."""

@@ -79,7 +79,8 @@ final class Settings {
         s.note("overrides", () -> overrides(s, s.name));
         Config config = describe(s, topic(s.name));
         for (String name : List.of("cleanup.policy", "compression.type", "delete.retention.ms", "max.message.bytes",
-                "message.timestamp.type", "min.compaction.lag.ms", "min.insync.replicas", "retention.bytes", "retention.ms",
+                "message.timestamp.after.max.ms", "message.timestamp.type", "min.compaction.lag.ms",
+                "min.insync.replicas", "retention.bytes", "retention.ms",
                 "segment.bytes", "unclean.leader.election.enable")) {
             s.note(name, () -> config.get(name).value() + " " + config.get(name).type());
         }
