@@ -1,8 +1,9 @@
 //! From a topic's name to its entry, on a broker whose image may be a moment behind.
 
+mod auto_create;
+
 use crate::cluster::delayed::later_topic;
 use crate::service::Service;
-use crate::service::admin::creation;
 use crate::service::context::{Context, Routing};
 use crate::service::error::{ServiceError, ServiceResult, partition_not_found, topic_not_found, unavailable};
 use pubsub_core::access::{Action, DEAD_LETTERS, What};
@@ -10,7 +11,6 @@ use pubsub_core::control::QUEUES_LEVEL;
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
 use pubsub_core::peer::Request;
-use pubsub_core::wire::admin::CreateTopicRequest;
 use pubsub_core::wire::error::ErrorCode;
 use serde::de::IgnoredAny;
 use std::sync::Arc;
@@ -24,11 +24,6 @@ const DEAD_LETTERS_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a feature level is waited for that rises with this request.
 const LEVEL_WAIT: Duration = Duration::from_secs(2);
-
-/// Most topics that one request creates by naming them. Clients ask again for the rest.
-const AUTO_CREATED_MAX: usize = 100;
-/// How long such a request waits for them.
-const AUTO_CREATION_WAIT: Duration = Duration::from_secs(3);
 
 /// A topic as the newest image has it.
 #[derive(Clone, Debug)]
@@ -257,17 +252,6 @@ impl Service {
         let topic = Topic::of(&image, id).filter(|topic| !topic.name.is_internal());
         let topic = topic.ok_or_else(|| topic_not_found(&id.0.to_string()))?;
         cx.may_describe_topic(topic.name.as_str()).map(|()| topic)
-    }
-
-    /// Creates topics that a client has named, with default settings. Each is authorized and audited as any other creation.
-    pub(crate) async fn auto_create_topics(&self, cx: &Context, mut names: Vec<TopicName>) {
-        // Names that are refused every time must not use up the limit.
-        names.sort_by_cached_key(|name| !cx.topic_permissions(name.as_str()).manage);
-        let request = |name: &TopicName| CreateTopicRequest { name: name.to_string(), ..Default::default() };
-        let changes =
-            names.iter().take(AUTO_CREATED_MAX).flat_map(|name| creation(request(name), None, false, "body"));
-        // The audit log has each outcome. The client sees that a topic is still missing, and asks again.
-        let _ = self.change_all(cx, &changes.collect::<Vec<_>>(), Instant::now() + AUTO_CREATION_WAIT).await;
     }
 
     fn known_topic(&self, name: &str) -> ServiceResult<Topic> {
