@@ -170,7 +170,9 @@ async fn no_grant_reaches_an_internal_topic() {
             {
                 let names_topic = match row.operation {
                     Operation::Http(_) => row.name().contains("{topic}") || row.name().contains("{name}"),
-                    Operation::Kafka(api) => !row.has_member && api != Api::CreateTopics,
+                    Operation::Kafka(api) => {
+                        !row.has_member && ![Api::CreateTopics, Api::DeleteGroups].contains(&api)
+                    }
                 };
                 let outcome = match row.operation {
                     _ if !names_topic => continue,
