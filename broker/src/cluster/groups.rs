@@ -31,6 +31,7 @@ const LAST_WORD: Duration = Duration::from_millis(150);
 /// How long one try at a coordinator may take; a commit waits for the slowest in-sync replica.
 const ONE_TRY: Duration = Duration::from_secs(6);
 
+#[allow(clippy::large_enum_variant, reason = "most messages are requests")]
 enum ToGroups {
     Request(u32, GroupRequest, oneshot::Sender<Answer>),
     Places(oneshot::Sender<BTreeMap<u32, Places>>),

@@ -5,8 +5,6 @@ mod admin;
 mod rebalance;
 mod subscribers;
 
-pub(crate) use pubsub_core::kafka::groups::Subscriptions;
-
 use crate::cluster::groups::coordinator;
 use crate::cluster::groups::members::ask;
 use crate::service::Service;
@@ -17,7 +15,7 @@ use crate::service::topics::Topic;
 use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed};
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::kafka::{
-    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome,
+    Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome, Subscriptions,
 };
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};

@@ -31,6 +31,9 @@ pub const UNIFORM: &str = "uniform";
 /// Partitions of any topics.
 pub type Partitions = BTreeSet<(TopicId, u32)>;
 
+/// The topics that a consumer subscribes to, each with the partitions that it keeps reading while it joins.
+pub type Subscriptions = Vec<(String, Vec<u32>)>;
+
 /// Bytes that only clients understand.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Opaque(pub Bytes);

@@ -10,7 +10,7 @@
 
 use super::Reader;
 use super::kafka::Annotation;
-use super::kafka::rebalance::{Header, Member};
+
 use super::membership::Membership;
 use super::queue::Changes;
 use super::work::Settings;
@@ -127,12 +127,12 @@ pub(super) fn of_group(group: &GroupId, membership: Option<&Membership>) -> Reco
 }
 
 /// Returns the record of a group whose members assign, or the one that deletes it.
-pub(super) fn of_rebalance(group: &GroupId, header: Option<&Header>) -> Record {
+pub(super) fn of_rebalance(group: &GroupId, header: Option<&impl Serialize>) -> Record {
     (format!("r/{group}").into_bytes(), header.map(|header| serde_json::to_vec(header).expect("plain data")))
 }
 
 /// Returns the record of a member of such a group, or the one that deletes it.
-pub(super) fn of_member(group: &GroupId, name: &ConsumerId, member: Option<&Member>) -> Record {
+pub(super) fn of_member(group: &GroupId, name: &ConsumerId, member: Option<&impl Serialize>) -> Record {
     let key = format!("m/{}", serde_json::json!([group, name]));
     (key.into_bytes(), member.map(|member| serde_json::to_vec(member).expect("plain data")))
 }
@@ -202,9 +202,9 @@ mod tests {
             let group = GroupId::try_from(name).unwrap();
             prop_assert_eq!(Key::parse(&of_group(&group, None).0), Some(Key::Group(group.clone())));
             prop_assert_eq!(Key::parse(&of_idle_time(&group, None).0), Some(Key::IdleTime(group.clone())));
-            prop_assert_eq!(Key::parse(&of_rebalance(&group, None).0), Some(Key::Rebalance(group.clone())));
+            prop_assert_eq!(Key::parse(&of_rebalance(&group, None::<&()>).0), Some(Key::Rebalance(group.clone())));
             let member = ConsumerId::try_from(group.as_str()).unwrap();
-            prop_assert_eq!(Key::parse(&of_member(&group, &member, None).0), Some(Key::Member(group.clone(), member)));
+            prop_assert_eq!(Key::parse(&of_member(&group, &member, None::<&()>).0), Some(Key::Member(group.clone(), member)));
             let topic = TopicId(Uuid::from_u128(topic));
             let queue = of_queue((&group, topic, partition), None).0;
             prop_assert_eq!(Key::parse(&queue), Some(Key::Queue(group.clone(), topic, partition)));

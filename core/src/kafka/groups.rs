@@ -8,7 +8,7 @@ use super::Code;
 use super::answers::Node;
 use super::codec::{Malformed, Reader, Writer};
 use super::repeats;
-use crate::group::kafka::{CONSUMER, Generation, Opaque, RANGE, split};
+use crate::group::kafka::{CONSUMER, Generation, Opaque, RANGE, Subscriptions, split};
 use crate::limits::{GROUP_NAME_BYTES_MAX, PARTITIONS_MAX};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -84,9 +84,6 @@ impl<'a> FindCoordinator<'a> {
         to.tags();
     }
 }
-
-/// The topics that a consumer subscribes to, each with the partitions that it keeps reading while it joins.
-pub type Subscriptions = Vec<(String, Vec<u32>)>;
 
 /// Reads what consumers of all languages send beside the name of their assignor.
 fn subscriptions(bytes: &[u8]) -> Result<Subscriptions, Malformed> {

@@ -5,7 +5,7 @@ use crate::Mono;
 use crate::group::kafka::rebalance::Group;
 use crate::group::kafka::{CONSUMER, Heartbeat, Join, Operation, Outcome, Partitions, Summary, split};
 use crate::group::records::{Key, Position};
-use crate::group::{GroupError, Reader};
+use crate::group::{GroupError, GroupReply, Reader};
 use crate::ids::{ConsumerId, GroupId, TopicId};
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ impl Groups {
         now: Mono,
         group: &GroupId,
         operation: Operation,
-    ) -> Result<Outcome, GroupError> {
+    ) -> Result<GroupReply, GroupError> {
         let done = |()| Outcome::Done;
         let outcome = match operation {
             Operation::Join(join) => self.join_to_assign(now, group, join),
@@ -35,7 +35,7 @@ impl Groups {
             Operation::DeleteOffsets(partitions) => self.delete_offsets(group, &partitions),
         };
         self.note_change(group);
-        outcome
+        outcome.map(|outcome| GroupReply::Kafka { outcome })
     }
 
     /// Returns a group whose members assign. [`GroupError::Polls`] says that the coordinator assigns to this member.

@@ -57,11 +57,7 @@ impl Groups {
                 self.join(now, group, &joining)
             }
             GroupRequest::Leave { group, consumer, topic, member_epoch } => {
-                if let Some(membership) = self.groups.get_mut(&group) {
-                    membership.leave((&consumer, topic), member_epoch, &mut self.epochs);
-                }
-                self.note_change(&group);
-                Ok(GroupReply::Done)
+                Ok(self.leave(&group, (&consumer, topic), member_epoch))
             }
             GroupRequest::Commit {
                 reader,
@@ -91,12 +87,23 @@ impl Groups {
             GroupRequest::Reset { group, positions } => self.reset(&group, positions),
             GroupRequest::Configure { group, topic, change } => self.configure(group, topic, change),
             GroupRequest::Import { topic, progress } => self.import(now, topic, &progress),
-            GroupRequest::Kafka { group, operation } => {
-                self.kafka(now, &group, operation).map(|outcome| GroupReply::Kafka { outcome })
-            }
+            GroupRequest::Kafka { group, operation } => self.kafka(now, &group, operation),
             // It may have to wait: the machine treats it apart.
             GroupRequest::Work(_) => Err(GroupError::Unavailable),
         }
+    }
+
+    fn leave(
+        &mut self,
+        group: &GroupId,
+        who: (&ConsumerId, Option<TopicId>),
+        epoch: Option<u64>,
+    ) -> GroupReply {
+        if let Some(membership) = self.groups.get_mut(group) {
+            membership.leave(who, epoch, &mut self.epochs);
+        }
+        self.note_change(group);
+        GroupReply::Done
     }
 
     fn commit(&mut self, at: Position, finished: Finished, again: bool) -> Result<GroupReply, GroupError> {
