@@ -215,7 +215,7 @@ def test_a_compacted_topic_keeps_the_newest_of_each_key_in_its_place() -> None:
             made.result(20)
         resource = confluent_kafka.admin.ConfigResource("topic", CODECS[0])
         described = admin.describe_configs([resource], request_timeout=20)[resource].result(20)
-        assert (described["cleanup.policy"].value, described["retention.ms"].value) == ("compact", "-1")
+        assert (described["cleanup.policy"].value, described["retention.ms"].value) == ("compact", "60000")
         for codec in CODECS:
             producer = confluent_kafka.Producer(settings(cluster, **{"compression.type": codec, "linger.ms": 50}))
             for number in range(500):

@@ -31,7 +31,9 @@ def test_two_members_share_a_topic_and_one_takes_over(target: Target, programs: 
     for index in range(8):
         programs.feed("first", f"after {index}")
 
-    expected = [f"after {index}" for index in range(8)] + [f"before {index}" for index in range(4)]
-    programs.wait("it reads the rest", lambda: len(programs.printed("first")) >= 10)
+    # Records that arrive during the rebalance may be read twice. Committed ones must not.
+    after = {f"after {index}" for index in range(8)}
+    programs.wait("it reads the rest", lambda: after <= set(programs.printed("first")))
     programs.finish("first")
-    assert sorted(programs.printed("first") + programs.printed("second")) == expected
+    others = [line for line in programs.printed("first") + programs.printed("second") if line not in after]
+    assert sorted(others) == [f"before {index}" for index in range(4)]

@@ -27,7 +27,7 @@ def configuration(source: Target, target: Target) -> str:
     common, login = re.findall(r"```properties\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     text = common + (login.replace("TOKEN", target.password) if target.password else "")
     text = text.replace("kafka:9092", source.brokers).replace("pubsub:9092", target.brokers)
-    # The source has one broker.
+    # The source has one broker, and the interval saves time.
     return text + "offset-syncs.topic.replication.factor = 1\nsync.topic.configs.interval.seconds = 5\n"
 
 
@@ -56,7 +56,7 @@ def test_records_settings_and_group_offsets_are_copied(source: Target, target: T
         assert not any(one.error for one in done.topic_partitions)
 
     source.await_coordinator("billing")
-    commit(80)
+    commit(100)
     before = set(target.admin.list_topics(timeout=DEADLINE).topics)
     programs.java("mirror", "org.apache.kafka.connect.mirror.MirrorMaker", programs.file("mm2.properties", configuration(source, target)),
                   "--clusters", "pubsub")
@@ -66,15 +66,14 @@ def test_records_settings_and_group_offsets_are_copied(source: Target, target: T
     assert setting(target, "orders", "retention.ms") == "86400000"
     assert setting(target, "customers", "cleanup.policy") == "compact"
 
-    # A translated offset may be too low, but must never skip a record.
-    programs.wait("offsets are translated", lambda: len(target.committed("billing", "orders")) == 2)
-    assert all(0 < offset <= 50 for offset in target.committed("billing", "orders").values())
+    # MirrorMaker translates exactly only for a group that has read everything.
+    programs.wait("offsets are translated", lambda: target.committed("billing", "orders") == {0: 70, 1: 70})
     change = ConfigEntry("retention.ms", "172800000", incremental_operation=AlterConfigOpType.SET)
     for altered in source.admin.incremental_alter_configs([ConfigResource("topic", "orders", incremental_configs=[change])]).values():
         altered.result()
     programs.wait("the setting follows", lambda: setting(target, "orders", "retention.ms") == "172800000")
 
-    # The switch: the group has read everything in Kafka, and continues in Pubsub.
+    # The group reads the last records in Kafka, and continues in Pubsub.
     source.send("orders", orders[:2])
     commit(101)
     programs.wait("the final offsets are translated", lambda: target.committed("billing", "orders") == {0: 71, 1: 71})

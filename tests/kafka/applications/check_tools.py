@@ -65,12 +65,13 @@ def tools(target: Target, programs: Programs) -> Tools:
     return Tools(target, programs)
 
 
-def test_topics_and_configs(tools: Tools) -> None:
+def test_topics_and_configs(target: Target, tools: Tools) -> None:
+    replicas = 1 if target.external else 3
     tools.run("topics --create --topic made --partitions 2 --replication-factor 3 --config segment.bytes=52428800")
     assert "already exists" in tools.attempt("topics --create --topic made")[1]
     tools.shows("topics --list", r"\bmade\b")
     tools.run("topics --alter --topic made --partitions 3")
-    tools.shows("topics --describe --topic made", "PartitionCount: 3 ReplicationFactor: 3 Configs: .*segment.bytes=52428800")
+    tools.shows("topics --describe --topic made", f"PartitionCount: 3 ReplicationFactor: {replicas} Configs: .*segment.bytes=52428800")
     tools.run("topics --describe --under-replicated-partitions")
     tools.run("configs --alter --topic made --add-config retention.ms=7200000,cleanup.policy=[compact,delete]")
     tools.shows("configs --describe --topic made", "(?s)cleanup.policy=compact,delete .*retention.ms=7200000 ")

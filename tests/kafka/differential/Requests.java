@@ -89,13 +89,11 @@ final class Requests {
         other.send("SyncGroup", 2, request, s.name, second.get("memberId"), second.get("generationId"));
         Callable<Errors> heartbeat =
                 () -> error(stuck.send("Heartbeat", 2, request, s.name, first.get("memberId"), first.get("generationId")));
-        s.settle("the first is removed", "true", () -> {
-            // Heartbeats do not extend the rebalance timeout.
-            if (rebalanceMs < sessionMs) {
-                heartbeat.call();
-            }
-            return !other.send("DescribeGroups", 4, "{groups: ['%s']}", s.name).findValues("memberId").contains(first.get("memberId"));
-        });
+        Callable<Boolean> removed =
+                () -> !other.send("DescribeGroups", 4, "{groups: ['%s']}", s.name).findValues("memberId").contains(first.get("memberId"));
+        // Heartbeats extend the session, but not the rebalance timeout.
+        s.await("the timeout passes", rebalanceMs < sessionMs ? () -> heartbeat.call() == Errors.UNKNOWN_MEMBER_ID : removed);
+        s.note("the first is removed", removed);
         s.note("its heartbeat", heartbeat);
     }
 
