@@ -42,6 +42,12 @@ pub(super) fn conflict(detail: String) -> Refusal {
     Refusal::Conflict { detail }
 }
 
+pub(super) fn takes_none(image: &Image, broker: BrokerId) -> Refusal {
+    let emptied = image.brokers.get(&broker).is_some_and(|entry| entry.draining);
+    let way = if emptied { "cancel its drain or choose another broker" } else { "wait until it is active" };
+    conflict(format!("broker {broker} cannot accept replicas now; {way}"))
+}
+
 pub(super) fn size(count: u32) -> usize {
     usize::try_from(count).expect("a count of at most some thousands fits")
 }

@@ -17,7 +17,7 @@ use crate::ids::{
     TopicName, TopicPartition, Voter,
 };
 use crate::record::Compression;
-use crate::wire::admin::Partitioner;
+use crate::wire::admin::partitioner::Partitioner;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;

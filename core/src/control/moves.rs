@@ -6,7 +6,7 @@
 //! does the ISR gain a member that has not proven what it holds, nor sink below its floor for the sake of a move.
 
 use super::Refusal;
-use super::change::{Change, candidate, changed, conflict, invalid, lead, ours, size};
+use super::change::{Change, candidate, changed, conflict, invalid, lead, ours, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, TopicConfig, TopicEntry};
 use super::placement::Load;
 use crate::ids::{BrokerId, TopicId, TopicName, TopicPartition};
@@ -144,12 +144,6 @@ fn check_target(
         }
     }
     Ok(())
-}
-
-pub(super) fn takes_none(image: &Image, broker: BrokerId) -> Refusal {
-    let emptied = image.brokers.get(&broker).is_some_and(|entry| entry.draining);
-    let way = if emptied { "cancel its drain or choose another broker" } else { "wait until it is active" };
-    conflict(format!("broker {broker} cannot accept replicas now; {way}"))
 }
 
 /// Returns the operations that take back every move of a topic.

@@ -1,8 +1,7 @@
 //! Where replicas go, and the internal topics that grow with the cluster.
 
-use super::change::{changed, conflict, size};
+use super::change::{changed, conflict, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, TopicConfig, TopicEntry};
-use super::moves::takes_none;
 use super::{QUEUES_LEVEL, Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
 use crate::limits::{GROUP_PARTITIONS, GROUPS_TOPIC, LATER_PARTITIONS, LATER_TOPIC, min_isr_default};

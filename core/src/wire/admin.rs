@@ -9,6 +9,7 @@ mod brokers;
 mod events;
 mod groups;
 mod options;
+pub(crate) mod partitioner;
 mod settings;
 
 pub use altered::TopicAltered;
@@ -19,7 +20,8 @@ pub use groups::{
     AssignedPartition, GroupDeleted, GroupDetail, GroupList, GroupPartition, GroupReset, GroupStatus,
     GroupSummary, MemberDetail, ResetGroupRequest, ResetPartition, ResetTo,
 };
-pub use options::{Partitioner, TopicOptions, WithOptions};
+pub use options::{TopicOptions, WithOptions};
+pub use partitioner::Partitioner;
 pub use settings::{AlterTopicRequest, CreateTopicRequest, TopicSettings};
 
 use crate::control::image::TopicConfig;

@@ -1,66 +1,14 @@
 //! Topic settings that [`TopicSettings`](super::TopicSettings) and [`CreateTopicRequest`](super::CreateTopicRequest) have no
 //! fields for. In JSON they are members of the same object.
 
+use super::partitioner::Partitioner;
 use crate::control::image::TopicConfig;
-use crate::wire::client::partition_of_key;
 use serde::de::value::{MapAccessDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
-
-/// How a record's key selects its partition.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum Partitioner {
-    /// See [`partition_of_key`].
-    #[default]
-    Crc32c,
-    /// As in Kafka's Java client.
-    Murmur2,
-}
-
-impl Partitioner {
-    /// Returns the partition of a key.
-    pub fn partition(self, key: &[u8], partitions: u32) -> u32 {
-        match self {
-            Self::Crc32c => partition_of_key(key, partitions),
-            Self::Murmur2 => (murmur2(key) & 0x7fff_ffff) % partitions.max(1),
-        }
-    }
-
-    /// Returns its name in the API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Crc32c => "crc32c",
-            Self::Murmur2 => "murmur2",
-        }
-    }
-
-    /// Returns whether topics have it unless they choose another one.
-    pub fn is_default(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-/// Austin Appleby's 32-bit MurmurHash2, with Kafka's seed.
-fn murmur2(key: &[u8]) -> u32 {
-    const SEED: u32 = 0x9747_b28c;
-    const FACTOR: u32 = 0x5bd1_e995;
-    let (words, tail) = key.as_chunks::<4>();
-    let mut hash = SEED ^ u32::try_from(key.len()).unwrap_or(u32::MAX);
-    for word in words {
-        let word = u32::from_le_bytes(*word).wrapping_mul(FACTOR);
-        hash = hash.wrapping_mul(FACTOR) ^ (word ^ (word >> 24)).wrapping_mul(FACTOR);
-    }
-    if !tail.is_empty() {
-        hash = (hash ^ tail.iter().rfold(0, |word, byte| word << 8 | u32::from(*byte))).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ (hash >> 13)).wrapping_mul(FACTOR);
-    hash ^ (hash >> 15)
-}
 
 /// Further settings of a topic that is created or changed. An omitted setting keeps its value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -204,21 +152,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::wire::admin::TopicSettings;
-
-    #[test]
-    fn murmur2_gives_the_hashes_of_the_java_client() {
-        // From `Utils.murmur2` in kafka-clients 4.1.0.
-        for (key, hash) in [
-            ("", 275_646_681),
-            ("21", -973_932_308),
-            ("abc", 479_470_107),
-            ("foobar", -790_332_482),
-            ("a-little-bit-long-string", -985_981_536),
-        ] {
-            assert_eq!(murmur2(key.as_bytes()).cast_signed(), hash, "{key}");
-        }
-        assert_eq!(Partitioner::Murmur2.partition(b"foobar", 1_000), 166);
-    }
 
     #[test]
     fn options_share_an_object_with_the_settings_and_unknown_members_are_refused() {
