@@ -258,9 +258,9 @@ impl Members {
                 if known.generation() != *generation {
                     return Err(MemberError::StaleGeneration);
                 }
-                // Its session ends unless it joins again, and others get the partitions that it was to give up.
                 if known.rejoin_by.is_some_and(|deadline| now >= deadline) {
-                    return Err(MemberError::Unknown);
+                    self.forget(member);
+                    return Ok(vec![leave(member, None)]);
                 }
                 let renew = |share: &Share| {
                     let topic = share.subscribed.topic;
@@ -370,6 +370,8 @@ impl Members {
                 self.remember(now, member, known);
                 Ok(Reply::Joined(generation))
             }
+            // It missed its rebalance timeout, and has been removed.
+            Request::Heartbeat { .. } if pending.joined_by.is_none() => Err(MemberError::Unknown),
             Request::Heartbeat { member, .. } => {
                 if self.members.get(&member).map(|known| known.joined_by) != pending.joined_by {
                     return Err(MemberError::Rejoin);

@@ -218,7 +218,5 @@ fn heartbeats_do_not_keep_a_member_that_does_not_join_again_within_its_rebalance
     assert_eq!(world.heartbeat("a", generation), Err(MemberError::Rejoin));
     world.now += SESSION_MS / 2;
     assert_eq!(world.heartbeat("a", generation), Err(MemberError::Unknown));
-    assert_eq!(world.join("b", &[]).1, NONE);
-    world.now += SESSION_MS / 2;
     assert_eq!(world.join("b", &[]).1, [0, 1]);
 }
