@@ -93,7 +93,8 @@ impl Api {
     pub const ALL: [(Self, i16, i16, i16); 35] = [
         (Self::Produce, 3, 11, 9),
         (Self::Fetch, 4, 12, 12),
-        (Self::ListOffsets, 1, 10, 6), (Self::Metadata, 0, 13, 9),
+        (Self::ListOffsets, 1, 10, 6),
+        (Self::Metadata, 0, 13, 9),
         (Self::OffsetCommit, 2, 9, 8),
         (Self::OffsetFetch, 1, 9, 6),
         (Self::FindCoordinator, 0, 4, 3),
@@ -245,7 +246,7 @@ pub enum Code {
     ReassignmentInProgress = 60,
     NonEmptyGroup = 68,
     GroupIdNotFound = 69,
-FetchSessionIdNotFound = 70,
+    FetchSessionIdNotFound = 70,
     FencedLeaderEpoch = 74,
     UnknownLeaderEpoch = 75,
     OffsetNotAvailable = 78,

@@ -325,7 +325,14 @@ impl From<Denied> for ServiceError {
 /// Another broker did not respond to a write.
 pub(crate) fn unanswered_write(to: BrokerId, error: LinkError) -> ServiceError {
     match error {
-        LinkError::NotSent | LinkError::Older => ServiceError::new(
+        LinkError::Older => ServiceError::new(
+            ErrorCode::BrokerUnreachable,
+            format!(
+                "broker {to} runs an older release, which cannot serve this request; nothing was changed"
+            ),
+        )
+        .retry_after_ms(500),
+        LinkError::NotSent => ServiceError::new(
             ErrorCode::BrokerUnreachable,
             format!("no connection to broker {to}; nothing was changed"),
         )

@@ -183,7 +183,8 @@ impl Monitor<'_> {
         let until = Instant::now() + GROUPS_WAIT;
         let (mut leases, now) =
             (BTreeMap::new(), SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64());
-        let Ok(GroupReply::Listed { groups, .. }) = self.0.broker.group(GroupRequest::List, until).await else {
+        let Ok(GroupReply::Listed { groups, .. }) = self.0.broker.group(GroupRequest::List, until).await
+        else {
             return leases;
         };
         let Some(image) = self.0.broker.image() else { return leases };

@@ -40,12 +40,22 @@ impl Extras {
         *self == Self::default()
     }
 
-    /// Returns a topic's final settings, given those that [`TopicSettings`] led to.
-    pub(super) fn apply(&self, image: &Image, mut config: TopicConfig) -> Result<TopicConfig, Refusal> {
+    /// Returns a topic's final settings, given the request's fields and the settings that they led to.
+    pub(super) fn apply(
+        &self,
+        image: &Image,
+        fields: &TopicSettings,
+        mut config: TopicConfig,
+    ) -> Result<TopicConfig, Refusal> {
         kafka_settings::drop_outdated(&mut config);
         config.partitioner = self.partitioner.unwrap_or(config.partitioner);
         if self.reset || !self.edits.is_empty() {
             config = kafka_settings::edited(&config, self.reset, &self.edits).map_err(invalid)?;
+            if let Some(name) = kafka_settings::overridden(&config, &fields.settled(Some(&config), 0)) {
+                return Err(invalid(format!(
+                    "kafka_settings contradicts the field that stands for {name}: set only one of them"
+                )));
+            }
         }
         if image.feature_level < EXTRAS_LEVEL && !kafka_settings::reduce_to_fields(&mut config) {
             let detail = "partitioner and most Kafka settings are not available until about ten minutes after all \
@@ -132,6 +142,22 @@ mod tests {
         for extras in [set(&[("segment.ms", "5")]), murmur2] {
             assert!(matches!(create(&image, extras.clone()), Err(Refusal::NotYet { .. })));
             create(&Image { feature_level: EXTRAS_LEVEL, ..image.clone() }, extras).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_field_and_a_kafka_setting_must_agree() {
+        let image = Image { feature_level: EXTRAS_LEVEL, ..fixture::image(3) };
+        let fields =
+            TopicSettings { compact: Some(true), retention_ms: Some(Some(100)), ..Default::default() };
+        let applied = |setting| set(&[setting]).apply(&image, &fields, fields.settled(None, 3));
+        for agreeing in
+            [("retention.ms", "100"), ("cleanup.policy", "delete,compact"), ("min.insync.replicas", "1")]
+        {
+            applied(agreeing).unwrap();
+        }
+        for other in [("retention.ms", "5"), ("cleanup.policy", "delete"), ("cleanup.policy", "compact")] {
+            assert!(applied(other).is_err(), "{other:?}");
         }
     }
 

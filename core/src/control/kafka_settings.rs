@@ -196,6 +196,14 @@ fn check_supported(values: &Values) -> Result<(), String> {
     }
 }
 
+/// Returns a setting that edits have left with another value than the same request gave its field.
+pub(super) fn overridden(edited: &TopicConfig, asked: &TopicConfig) -> Option<&'static str> {
+    let (found, wanted) = (of_fields(edited), of_fields(asked));
+    // A minimum above the replication factor has no equal among the field's values.
+    let is_capped = |name: &str| name == MIN_ISR && edited.kafka_settings.contains_key(MIN_ISR);
+    VIEWS.into_iter().find(|name| found.get(*name) != wanted.get(*name) && !is_capped(name))
+}
+
 /// Removes stored views that contradict their fields, after the fields were changed directly.
 pub(super) fn drop_outdated(config: &mut TopicConfig) {
     for name in VIEWS {

@@ -51,7 +51,7 @@ pub(super) fn create(
     }
     let usual = if settings.replication_factor.is_none() { usual_copies(image)? } else { 0 };
     let (config, partitions) =
-        (&extras.apply(image, settings.settled(None, usual))?, settings.partitions.unwrap_or(1));
+        (&extras.apply(image, settings, settings.settled(None, usual))?, settings.partitions.unwrap_or(1));
     check_config(image, config)?;
     check_partitions(partitions)?;
     if image.topics.contains_key(&id) || image.tombstones.contains_key(&id) {
@@ -103,7 +103,7 @@ fn existing(
     (settings, extras): (&TopicSettings, &Extras),
     take: bool,
 ) -> Result<Change, Refusal> {
-    let config = extras.apply(image, settings.settled(Some(&entry.config), 0))?;
+    let config = extras.apply(image, settings, settings.settled(Some(&entry.config), 0))?;
     if settings.owner.is_some() {
         check_claim(entry, config.owner.as_ref(), None, take)?;
     }
@@ -136,7 +136,7 @@ pub(super) fn alter(
     if let Some(claimed) = &change.owner {
         check_claim(entry, claimed.as_ref(), owner_uid, take)?;
     }
-    let wanted = extras.apply(image, change.settled(Some(&entry.config), 0))?;
+    let wanted = extras.apply(image, change, change.settled(Some(&entry.config), 0))?;
     let mut ops = Vec::new();
     if wanted != entry.config {
         check_config(image, &wanted)?;

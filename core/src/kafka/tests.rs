@@ -12,7 +12,10 @@ fn a_head_is_read_and_what_is_not_known_is_named() {
     frame.extend(b"\x02t\0\0\0\0");
     let (head, mut rest) = Head::read(&frame).unwrap();
     assert_eq!(head, Head { api: Api::Metadata, version: 12, correlation: 7, client: "c", flexible: true });
-    assert_eq!(requests::metadata(&mut rest, 12).unwrap().0, requests::WantedTopics::Names(vec!["t".to_owned()]));
+    assert_eq!(
+        requests::metadata(&mut rest, 12).unwrap().0,
+        requests::WantedTopics::Names(vec!["t".to_owned()])
+    );
     let unknown = Head::read(b"\0\x03\0\x63\0\0\0\x07\xff\xff").unwrap_err();
     assert_eq!(unknown, HeadError::Unknown { api: 3, version: 99 });
     let newer = Head::read(b"\0\x12\0\x63\0\0\0\x07\xff\xff").unwrap_err();
