@@ -27,8 +27,9 @@ def configuration(source: Target, target: Target) -> str:
     common, login = re.findall(r"```properties\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     text = common + (login.replace("TOKEN", target.password) if target.password else "")
     text = text.replace("kafka:9092", source.brokers).replace("pubsub:9092", target.brokers)
-    # The source has one broker, and the interval saves time.
-    return text + "offset-syncs.topic.replication.factor = 1\nsync.topic.configs.interval.seconds = 5\n"
+    # The source has one broker. Settings are synced only for topics that a refresh has found in the target.
+    more = {"offset-syncs.topic.replication.factor": 1, "sync.topic.configs.interval.seconds": 5, "refresh.topics.interval.seconds": 5}
+    return text + "".join(f"{name} = {value}\n" for name, value in more.items())
 
 
 def contents(cluster: Target, topic: str) -> list[Any]:

@@ -78,7 +78,7 @@ def test_topics_and_configs(target: Target, tools: Tools) -> None:
     tools.run("configs --alter --topic made --delete-config retention.ms,cleanup.policy")
     tools.shows("configs --describe --topic made", r"are:\nsegment.bytes=52428800 [^\n]*\s*$")
     assert "max.message.bytes=" in tools.run("configs --describe --topic made --all")
-    assert "num.partitions=1" in tools.run("configs --describe --broker 1 --all")
+    assert "num.partitions=1" in tools.run(f"configs --describe --broker {0 if target.external else 1} --all")
     tools.run("topics --delete --topic made")
     tools.shows("topics --describe --topic made", "does not exist")
 
