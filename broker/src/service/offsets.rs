@@ -9,6 +9,7 @@ use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::partition::{Epochs, ReplicaView};
 use pubsub_core::peer::{Request, Start};
+use pubsub_core::record::LARGE_KAFKA_LEVEL;
 use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
 use pubsub_core::wire::internal::PartitionEnds;
 use pubsub_core::wire::moment::{Unit, time_meant};
@@ -175,11 +176,19 @@ impl Service {
             return Ok(None);
         }
         let is_here = self.broker.online_view(at).is_some_and(|here| here.high_watermark >= offsets.end);
-        match is_here || view.leader == self.id {
-            true => self.search_time_here(at, offsets, query).await,
-            false => {
-                self.query_peer(view.leader, &Request::SearchTime(at, offsets, query), SEARCH_WITHIN).await
+        if is_here || view.leader == self.id {
+            return self.search_time_here(at, offsets, query).await;
+        }
+        let found =
+            self.query_peer(view.leader, &Request::SearchTime(at, offsets, query), SEARCH_WITHIN).await;
+        match (found, query) {
+            // A leader that runs 0.2.0 can only search by the time of the append.
+            (Err(_), TimeQuery::AtOrAfter(timestamp_ms)) if !self.reaches(LARGE_KAFKA_LEVEL) => {
+                let offset = self.offset_at(view.leader, at, Start::Timestamp(timestamp_ms)).await?;
+                let found = Timestamped { offset, timestamp_ms, leader_epoch: view.ends.leader_epoch };
+                Ok((offset < view.ends.high_watermark).then_some(found))
             }
+            (found, _) => found,
         }
     }
 
