@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from target import Programs, Target
+from under_test import Programs, Target
 
 COMMANDS = {
     "segmentio": [f"{os.environ['KAFKA_BUILT']}/segmentio"],
