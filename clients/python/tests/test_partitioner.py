@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from cluster import Cluster
 from conftest import new_topic
-
 from pubsub_client import Client, ValidationFailed, partition_of_key
 
 
