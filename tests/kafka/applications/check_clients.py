@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from under_test import Programs, Target
+from system import Programs, Target
 
 COMMANDS = {
     "segmentio": [f"{os.environ['KAFKA_BUILT']}/segmentio"],

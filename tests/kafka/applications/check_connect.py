@@ -8,7 +8,7 @@ from typing import Any
 
 import httpx
 from cluster import free_port
-from under_test import Programs, Target
+from system import Programs, Target
 
 FILES = "org.apache.kafka.connect.file"
 

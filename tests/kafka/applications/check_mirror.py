@@ -12,7 +12,7 @@ import pytest
 from confluent_kafka import ConsumerGroupTopicPartitions, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource
 from reference import Kafka
-from under_test import DEADLINE, Programs, Target
+from system import DEADLINE, Programs, Target
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/migrate-from-kafka.md"
 

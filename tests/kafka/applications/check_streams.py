@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import OffsetSpec
-from under_test import Programs, Target
+from system import Programs, Target
 
 WORDS = [f"word{index}" for index in range(20)]
 REPARTITION = "wordcount-words-repartition"

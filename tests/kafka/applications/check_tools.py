@@ -7,7 +7,7 @@ import re
 from contextlib import closing
 
 import pytest
-from under_test import Programs, Target, pubsub
+from system import Programs, Target, pubsub
 
 CLASSES = {
     "topics": "org.apache.kafka.tools.TopicCommand",

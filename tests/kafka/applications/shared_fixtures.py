@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from reference import Kafka, Pubsub
-from under_test import Programs, Target, new_token
+from system import Programs, Target, new_token
 
 
 @pytest.fixture(scope="session", params=["kafka"] if os.environ.get("AGAINST_KAFKA") else ["default", "sasl", "external"])
