@@ -3,7 +3,7 @@
 use super::kafka::list;
 use super::nats::SUBJECT;
 use super::socket::Socket;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use serde_json::json;
@@ -11,6 +11,9 @@ use std::time::Duration;
 
 const TIMEOUT_MS: i32 = 10_000;
 const TOPIC_ALREADY_EXISTS: i16 = 36;
+/// The resource type of topics.
+const TOPIC: i8 = 2;
+const FLUSH_MESSAGES: &str = "flush.messages";
 
 /// The brokers of a partition, by index.
 pub(crate) struct Placement {
@@ -29,7 +32,7 @@ pub(crate) async fn create(address: &str, topic: &str, size: (u32, i16), sync: b
     let brokers = brokers(&mut Reader::new(&response, false))?;
     ensure!(brokers == 3, "{brokers} of 3 brokers are running");
     let (partitions, replicas) = size;
-    let settings: &[_] = if sync { &[("flush.messages", "1")] } else { &[] };
+    let settings: &[_] = if sync { &[(FLUSH_MESSAGES, "1")] } else { &[] };
     let mut body = Writer::bare();
     // One topic, with no explicit assignment.
     body.i32(1).string(topic).i32(partitions.cast_signed()).i16(replicas).i32(0);
@@ -58,6 +61,49 @@ pub(crate) async fn delete(address: &str, topic: &str) -> anyhow::Result<()> {
     let error = from.i16()?;
     ensure!(error == 0, "DeleteTopics failed with Kafka error {error}");
     Ok(())
+}
+
+/// Sets whether a Kafka cluster syncs each append to its logs of transactions and offsets. These serve all topics, so they are
+/// set before each run.
+///
+/// # Errors
+/// Also until the logs exist, and every broker has the setting.
+pub(crate) async fn sync_internal_logs(addresses: &[String], sync: bool) -> anyhow::Result<()> {
+    let value = if sync { 1 } else { i64::MAX }.to_string();
+    for (key_type, topic) in [(0, "__consumer_offsets"), (1, "__transaction_state")] {
+        for address in addresses {
+            let mut socket = Socket::open(address).await?;
+            if flush_messages(&mut socket, topic).await?.as_ref() == Some(&value) {
+                continue;
+            }
+            // The first search for a coordinator creates its log.
+            let mut body = Writer::bare();
+            body.string("bench").i8(key_type);
+            socket.call(Api::FindCoordinator, 1, &body.into_bytes()).await?;
+            let mut body = Writer::bare();
+            // One topic, with one setting to set, and not only to validate.
+            body.i32(1).i8(TOPIC).string(topic).i32(1).string(FLUSH_MESSAGES).i8(0).string(&value).i8(0);
+            socket.call(Api::IncrementalAlterConfigs, 0, &body.into_bytes()).await?;
+            bail!("{address} does not have {FLUSH_MESSAGES}={value} for {topic}");
+        }
+    }
+    Ok(())
+}
+
+/// Returns a topic's `flush.messages` as one broker has it; `None` if it does not know the topic.
+async fn flush_messages(socket: &mut Socket, topic: &str) -> anyhow::Result<Option<String>> {
+    let mut body = Writer::bare();
+    // One topic and one setting, without its synonyms.
+    body.i32(1).i8(TOPIC).string(topic).i32(1).string(FLUSH_MESSAGES).i8(0);
+    let response = socket.call(Api::DescribeConfigs, 1, &body.into_bytes()).await?;
+    let mut from = Reader::new(&response, false);
+    let (_throttle, _topics, error) = (from.i32()?, from.i32()?, from.i16()?);
+    if error != 0 {
+        return Ok(None);
+    }
+    let _reason_and_topic = (from.nullable_string()?, from.i8()?, from.string()?);
+    let _setting = (from.i32()?, from.string()?);
+    Ok(from.nullable_string()?.map(str::to_owned))
 }
 
 async fn metadata(socket: &mut Socket, topics: &[&str]) -> anyhow::Result<bytes::Bytes> {

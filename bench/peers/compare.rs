@@ -6,10 +6,11 @@
 
 use super::figures::{Figures, Outcome};
 use super::load::{Load, Work};
-use super::server::{Cluster, Kind, System};
+use super::server::{Cluster, Kind, System, until};
 use super::table::{BEFORE, OURS, Table};
 use super::target::Target;
-use super::{catch_up, drive, java, latency};
+use super::transactions::Producers;
+use super::{admin, catch_up, drive, java, latency};
 use anyhow::{Context, ensure};
 use clap::{Parser, value_parser};
 use std::path::PathBuf;
@@ -32,7 +33,7 @@ pub(crate) struct Args {
     /// The program `nats-server`; without it, NATS is left out.
     #[arg(long)]
     nats: Option<PathBuf>,
-    /// Directory of Kafka's jars; without it, Kafka and its performance tool are left out.
+    /// Directory of Kafka's jars; without it, Kafka and the loads of its Java client are left out.
     #[arg(long)]
     kafka: Option<PathBuf>,
     /// How often each load is put on each server.
@@ -60,6 +61,8 @@ const PRIMING: Duration = Duration::from_millis(500);
 /// Kafka is warm once this many runs of this length in a row have not exceeded its best earlier run by this factor.
 const STABLE_RUNS: usize = 4;
 const WARM_UP_RUN: Duration = Duration::from_secs(2);
+/// Transactions are few, so the compiler takes longer to show any progress.
+const TRANSACTIONS_WARM_UP_RUN: Duration = Duration::from_secs(6);
 const STABLE_FACTOR: f64 = 1.05;
 /// Topics that together hold more payload than this are replaced before the next round, which bounds the disk space.
 const PAYLOAD_BYTES_MAX: u64 = 1_500_000_000;
@@ -71,6 +74,8 @@ struct Benchmark<'a> {
     systems: Vec<System>,
     /// Started for the first load that needs it.
     kafka: Option<Rc<Cluster>>,
+    /// Started likewise.
+    producers: Option<Producers>,
     table: Table,
 }
 
@@ -80,7 +85,8 @@ struct Benchmark<'a> {
 /// When a server can't be started, refuses a request or returns wrong records. The results so far are still printed.
 pub(crate) async fn compare(args: &Args) -> anyhow::Result<()> {
     let loads = loads(args)?;
-    let mut benchmark = Benchmark { args, systems: systems(args), kafka: None, table: Table::default() };
+    let mut benchmark =
+        Benchmark { args, systems: systems(args), kafka: None, producers: None, table: Table::default() };
     let done = async {
         for load in &loads {
             benchmark.rounds(load).await.with_context(|| load.name.clone())?;
@@ -100,7 +106,7 @@ fn loads(args: &Args) -> anyhow::Result<Vec<Load>> {
         return Ok(vec![Load::of(publishers)]);
     }
     let mut loads = Load::all();
-    loads.retain(|load| args.kafka.is_some() || !matches!(load.work, Work::Tool));
+    loads.retain(|load| args.kafka.is_some() || !matches!(load.work, Work::Tool | Work::Transactions(_)));
     let names: Vec<&str> = loads.iter().map(|load| load.name.as_str()).collect();
     for text in &args.only {
         let known = names.iter().any(|name| name.contains(text));
@@ -162,7 +168,7 @@ impl Benchmark<'_> {
             }
             if round == rounds || is_full(&targets, load) {
                 for target in targets.drain(..) {
-                    target.remove().await?;
+                    self.remove(target, load).await?;
                 }
             }
         }
@@ -206,6 +212,8 @@ impl Benchmark<'_> {
         let kafka = self.systems.iter().find(|system| matches!(system.kind, Kind::Kafka { sync: false }));
         let Some(system) = kafka.cloned() else { return Ok(()) };
         let (load, limit) = (load.warm_up(), Duration::from_secs(self.args.warm_up_seconds));
+        let run =
+            if matches!(load.work, Work::Transactions(_)) { TRANSACTIONS_WARM_UP_RUN } else { WARM_UP_RUN };
         for &partitions in load.partitions.iter().filter(|it| load.protocol(system.kind, **it).is_some()) {
             let cluster = self.cluster(&system)?;
             let (mut speeds, mut spent) = (Vec::new(), Duration::ZERO);
@@ -214,7 +222,7 @@ impl Benchmark<'_> {
                 let mut target = prepare(&system, &cluster, &load, partitions).await?.context("no target")?;
                 while warming(&speeds, spent) && !is_full(std::slice::from_ref(&target), &load) {
                     let begun = Instant::now();
-                    let outcome = self.measure(&mut target, &load, WARM_UP_RUN.min(limit)).await?.outcome;
+                    let outcome = self.measure(&mut target, &load, run.min(limit)).await?.outcome;
                     // At a fixed rate, only the latency can improve.
                     speeds.push(if matches!(load.work, Work::Latency(_)) {
                         1e3 / outcome.p50
@@ -223,7 +231,7 @@ impl Benchmark<'_> {
                     });
                     spent += begun.elapsed();
                 }
-                target.remove().await?;
+                self.remove(target, &load).await?;
             }
             let state = if is_stable(&speeds) { "stable" } else { "NOT STABLE" };
             eprintln!(
@@ -234,7 +242,20 @@ impl Benchmark<'_> {
         Ok(())
     }
 
-    async fn measure(&self, target: &mut Target, load: &Load, time: Duration) -> anyhow::Result<Figures> {
+    /// Checks the count of committed records, if the load has transactions, and removes the target.
+    async fn remove(&mut self, target: Target, load: &Load) -> anyhow::Result<()> {
+        if let (Work::Transactions(_), Some(producers)) = (load.work, &mut self.producers) {
+            tokio::time::timeout(OVERRUN_MAX, producers.finish(&target)).await.context("timed out")??;
+        }
+        target.remove().await
+    }
+
+    async fn measure(&mut self, target: &mut Target, load: &Load, time: Duration) -> anyhow::Result<Figures> {
+        if let (Work::Transactions(_), Kind::Kafka { sync }) = (load.work, target.system.kind) {
+            let addresses = [0, 1, 2].map(|broker| target.cluster.kafka_address(broker));
+            until(async || admin::sync_internal_logs(&addresses, sync).await).await?;
+            target.cluster.settle().await?;
+        }
         let before = target.cluster.usage()?;
         let outcome = tokio::time::timeout(time + OVERRUN_MAX, self.run(target, load, time)).await;
         let outcome =
@@ -247,13 +268,19 @@ impl Benchmark<'_> {
         Ok(Figures::new(outcome, load.bytes, [&before, &after, &settled]))
     }
 
-    async fn run(&self, target: &Target, load: &Load, time: Duration) -> anyhow::Result<Outcome> {
+    async fn run(&mut self, target: &Target, load: &Load, time: Duration) -> anyhow::Result<Outcome> {
+        let jars = self.args.kafka.as_ref().context("no --kafka");
         match load.work {
             Work::Publish(shape) => drive::run(target, shape, load.bytes, time).await,
             Work::Latency(rate) => latency::run(target, rate, load.bytes, time).await,
             Work::CatchUp(backlog) => catch_up::run(target, backlog, load.bytes, time).await,
-            Work::Tool => {
-                java::run(target, self.args.kafka.as_ref().context("no --kafka")?, load.bytes).await
+            Work::Tool => java::run(target, jars?, load.bytes).await,
+            Work::Transactions(count) => {
+                let producers = match &mut self.producers {
+                    Some(producers) => producers,
+                    None => self.producers.insert(Producers::start(jars?)?),
+                };
+                producers.run(target, count, load.bytes, time).await
             }
         }
     }

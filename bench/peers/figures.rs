@@ -25,7 +25,7 @@ pub(crate) struct Outcome {
     pub(crate) records: u64,
     /// Records a second.
     pub(crate) rate: f64,
-    /// Latency of a request, or from publish to consumption, ms.
+    /// Latency of a request or a transaction, or from publish to consumption, ms.
     pub(crate) p50: f64,
     pub(crate) p99: f64,
 }
@@ -33,7 +33,10 @@ pub(crate) struct Outcome {
 impl Outcome {
     pub(crate) fn of(seen: Vec<Seen>, took: Duration) -> Self {
         let records = seen.iter().map(|one| one.records).sum();
-        let mut latencies: Vec<Duration> = seen.into_iter().flat_map(|one| one.latencies).collect();
+        Self::new(records, seen.into_iter().flat_map(|one| one.latencies).collect(), took)
+    }
+
+    pub(crate) fn new(records: u64, mut latencies: Vec<Duration>, took: Duration) -> Self {
         latencies.sort_unstable();
         let at = |percent: usize| {
             latencies.get(latencies.len() * percent / 100).map_or(0.0, |latency| latency.as_secs_f64() * 1e3)

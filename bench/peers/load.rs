@@ -28,6 +28,8 @@ pub(crate) enum Work {
     CatchUp(Backlog),
     /// Run Kafka's performance tool.
     Tool,
+    /// This many producers of Kafka's Java client commit one transaction after another.
+    Transactions(u32),
 }
 
 /// How records are published.
@@ -98,6 +100,12 @@ impl Load {
         all.extend(Self::reads());
         all.push(tool("Kafka's performance tool, 100 B", 100));
         all.push(tool("Kafka's performance tool, 1 KiB", 1_024));
+        // Many producers come first, because they warm Kafka up faster.
+        for (producers, count) in [("8 producers", 8), ("1 producer", 1)] {
+            let name = format!("transactions of 100 records, {producers}, 100 B");
+            let load = Self::new(&name, Work::Transactions(count), 100).over(&[6]);
+            all.push(Self { protocol: Protocol::Kafka, ..load });
+        }
         all
     }
 
@@ -153,7 +161,7 @@ impl Load {
                 let records = u32::try_from(16_000 / self.bytes).expect("at most 16,000");
                 Self { work: Work::Publish(Shape::Incompressible(records)), ..self.clone() }
             }
-            Work::Publish(_) | Work::Latency(_) | Work::CatchUp(_) => self.clone(),
+            Work::Publish(_) | Work::Latency(_) | Work::CatchUp(_) | Work::Transactions(_) => self.clone(),
         }
     }
 

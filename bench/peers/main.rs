@@ -17,6 +17,7 @@ mod server;
 mod socket;
 mod table;
 mod target;
+mod transactions;
 mod values;
 mod wire;
 
