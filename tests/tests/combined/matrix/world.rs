@@ -157,7 +157,16 @@ impl Fixture {
         };
         let (offset, broker) = ((api == Api::DeleteRecords).into(), self.other_broker.cast_signed());
         let (group, batch) = (self.group.clone(), encode(&[Record::of("1")], None));
-        Request { topic, group, partition, offset, generation: self.generation, broker, batch, wait_ms: 0 }
+        Request {
+            topic,
+            group,
+            partition,
+            offset,
+            generation: self.generation,
+            broker,
+            batch,
+            ..Request::default()
+        }
     }
 
     /// Makes `caller` the group's Kafka member.
