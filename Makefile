@@ -2,7 +2,7 @@
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers storage-scale image dist install-test kind-up kind-test kind-down clean
+.PHONY: help operator clients kafka kafka-differential kafka-record kafka-applications kafka-chaos kafka-clients kafka-suite acceptance upgrade-test client-compatibility console fuzz run setup test lint fmt docs unit sim model model-test process chart helm chaos bench bench-peers readers idle-partitions catch-up slow-readers storage-scale image dist install-test kind-up kind-test kind-down clean
 
 # Shared by all checkouts of a machine, so that a fresh clone builds fast.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/pubsub/target
@@ -94,6 +94,9 @@ kafka-record: ## Record Apache Kafka's results for kafka-differential (NAME=regu
 
 kafka-applications: ## Run Kafka's tools, Streams, Connect and MirrorMaker 2 against real brokers (NAME=part of a test's name)
 	@scripts/kafka-compatibility.sh applications '$(NAME)'
+
+kafka-chaos: ## Check the history of Kafka transactions while producers and brokers fail (DURATION, SEED)
+	@CHAOS_DURATION=$(DURATION) CHAOS_SEED=$(SEED) scripts/kafka-compatibility.sh chaos
 
 kafka-clients: ## Test all Kafka clients, in five languages, against real brokers
 	@scripts/kafka-clients.sh

@@ -4,6 +4,7 @@
 #   differential [PATTERN]   runs the scenarios whose names match, and compares with Kafka's recorded results
 #   record [PATTERN]         runs them against Kafka, and records the results
 #   applications [PATTERN]   runs Kafka's tools, Streams, Connect, MirrorMaker 2 and older clients (a pattern of `pytest -k`)
+#   chaos                    runs the one of these that checks transactions under faults, for CHAOS_DURATION, and shows its progress
 #
 # Packages come from wherever pip, Go and Maven are configured to get them, and are kept outside of the checkout.
 set -euo pipefail
@@ -56,8 +57,8 @@ compile() {
 }
 
 case $mode in
-differential | record | applications) ;;
-*) fail "unknown argument $mode: use differential, record or applications" ;;
+differential | record | applications | chaos) ;;
+*) fail "unknown argument $mode: use differential, record, applications or chaos" ;;
 esac
 for program in javac mvn; do
     command -v "$program" >/dev/null ||
@@ -81,13 +82,18 @@ fi
 export PUBSUB_PROGRAM KAFKA_JARS KAFKA_BUILT=$work PYTHONDONTWRITEBYTECODE=1
 export PYTHONPATH=$sources:$root/clients/python/tests:$root/clients/python/src
 
-if [ "$mode" = applications ]; then
+if [ "$mode" = applications ] || [ "$mode" = chaos ]; then
     compile "$KAFKA_JARS" "$sources"/applications/*.java
-    go=$("$root/scripts/go.sh")/go
-    (cd "$sources" && GOMODCACHE=$cache/go GOFLAGS=-modcacherw "$go" build -o "$work" ./segmentio)
     # The files are not named test_*.py, so that scripts/clients.sh does not collect them.
     cd "$sources/applications"
-    "$python" -m pytest -v --tb=short --timeout 900 -W ignore -p no:cacheprovider --noconftest -p shared_fixtures -k "$pattern" check_*.py
+    if [ "$mode" = chaos ]; then
+        selection=(--capture=tee-sys check_history.py check_transactions.py)
+    else
+        go=$("$root/scripts/go.sh")/go
+        (cd "$sources" && GOMODCACHE=$cache/go GOFLAGS=-modcacherw "$go" build -o "$work" ./segmentio)
+        selection=(-k "$pattern" check_*.py)
+    fi
+    "$python" -u -m pytest -v --tb=short --timeout 900 -W ignore -p no:cacheprovider --noconftest -p shared_fixtures "${selection[@]}"
 else
     compile "$KAFKA_JARS" "$sources"/differential/*.java
     "$python" "$sources/differential/run.py" "$mode" "$pattern"

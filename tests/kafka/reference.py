@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 from pathlib import Path
@@ -40,32 +41,35 @@ class Pubsub(Cluster):
 
 
 class Kafka:
-    """Brokers with ids from 1, of which the first is also the controller."""
+    """Brokers with ids from 1. The controller is the first of them, or a process of its own if that broker may fail."""
 
-    def __init__(self, brokers: int = 3) -> None:
+    def __init__(self, brokers: int = 3, separate_controller: bool = False) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="pubsub-kafka-"))
         self.kafka = [f"127.0.0.1:{free_port()}" for _ in range(brokers)]
         self._sasl = [f"127.0.0.1:{free_port()}" for _ in range(brokers)]
         self.sasl = self._sasl[0]
-        self._controller = f"127.0.0.1:{free_port()}"
-        self._running: list[subprocess.Popen[bytes]] = []
+        self._controller_id, self._controller = 0 if separate_controller else 1, f"127.0.0.1:{free_port()}"
+        self._numbers = range(self._controller_id, brokers + 1)
+        self._running: dict[int, subprocess.Popen[bytes]] = {}
         try:
-            for number in range(1, brokers + 1):
-                self._start(number)
-            eventually("Kafka has started", self._ready, 300)
+            for number in self._numbers:
+                self._format(number)
+            self.heal()
         except BaseException:
             self.close()
             raise
 
-    def _start(self, number: int) -> None:
+    def _format(self, number: int) -> None:
         replicas = len(self.kafka)
-        listeners = f"PLAINTEXT://{self.kafka[number - 1]},SASL_PLAINTEXT://{self._sasl[number - 1]}"
+        roles = {"broker": f"PLAINTEXT://{self.kafka[number - 1]},SASL_PLAINTEXT://{self._sasl[number - 1]}"} if number else {}
+        if number == self._controller_id:
+            roles["controller"] = f"CONTROLLER://{self._controller}"
         settings = {
             "node.id": number,
-            "process.roles": "broker,controller" if number == 1 else "broker",
-            "controller.quorum.voters": f"1@{self._controller}",
+            "process.roles": ",".join(roles),
+            "controller.quorum.voters": f"{self._controller_id}@{self._controller}",
             "controller.listener.names": "CONTROLLER",
-            "listeners": listeners + (f",CONTROLLER://{self._controller}" if number == 1 else ""),
+            "listeners": ",".join(roles.values()),
             "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
             "log.dirs": self.directory / str(number),
             "sasl.enabled.mechanisms": "PLAIN",
@@ -79,6 +83,7 @@ class Kafka:
             # The rest only saves time.
             "offsets.topic.num.partitions": 3,
             "transaction.state.log.num.partitions": 1,
+            "transaction.abort.timed.out.transaction.cleanup.interval.ms": 1000,
             "group.initial.rebalance.delay.ms": 0,
             "group.consumer.heartbeat.interval.ms": 1000,
             "group.consumer.min.heartbeat.interval.ms": 1000,
@@ -88,10 +93,19 @@ class Kafka:
         with open(self.directory / f"{number}.log", "wb") as log:
             format_storage = ["kafka.tools.StorageTool", "format", "-t", "cHVic3ViLWJlbmNoLTAwMQ", "-c", file]
             subprocess.run([*JAVA, *format_storage], stdout=log, check=True)
-            self._running.append(subprocess.Popen([*JAVA, "Supervised", "kafka.Kafka", file], stdout=log, stderr=log))
+
+    def heal(self) -> None:
+        """Resume or start every broker, and wait until all are known."""
+        for number in self._numbers:
+            if number not in self._running:
+                command = [*JAVA, "Supervised", "kafka.Kafka", self.directory / f"{number}.properties"]
+                with open(self.directory / f"{number}.log", "ab") as log:
+                    self._running[number] = subprocess.Popen(command, stdout=log, stderr=log)
+            self._running[number].send_signal(signal.SIGCONT)
+        eventually("Kafka has started", self._ready, 300)
 
     def _ready(self) -> bool | None:
-        for number, process in enumerate(self._running, 1):
+        for number, process in self._running.items():
             assert process.poll() is None, (self.directory / f"{number}.log").read_text()
         try:
             for address in self.kafka:
@@ -104,11 +118,15 @@ class Kafka:
 
     def kill(self, number: int) -> None:
         """Kill a broker (SIGKILL)."""
-        self._running[number - 1].kill()
-        self._running[number - 1].wait()
+        self._running[number].kill()
+        self._running.pop(number).wait()
+
+    def freeze(self, number: int) -> None:
+        """Pause a broker (SIGSTOP) until the cluster is healed."""
+        self._running[number].send_signal(signal.SIGSTOP)
 
     def close(self) -> None:
         """Stop all brokers and remove their files."""
-        for number in range(1, len(self._running) + 1):
+        for number in list(self._running):
             self.kill(number)
         shutil.rmtree(self.directory, ignore_errors=True)

@@ -166,20 +166,6 @@ def test_performance_tools_measure(cluster: Cluster) -> None:
         assert said in ended.stdout
 
 
-def test_transactions_are_refused_with_a_sentence(cluster: Cluster) -> None:
-    said: list[str] = []
-    producer = confluent_kafka.Producer(
-        {
-            "bootstrap.servers": ",".join(cluster.kafka),
-            "transactional.id": "t",
-            "error_cb": lambda error: said.append(error.str()),
-        }
-    )
-    with pytest.raises(confluent_kafka.KafkaException) as refused:
-        producer.init_transactions(10)
-    assert "transactions are not supported here" in f"{refused.value} {said}"
-
-
 @pytest.mark.parametrize("said", [b"GET / HTTP/1.1\r\n\r\n", b"\0\0\0\x04abcd", b"\x7f\xff\xff\xff", os.urandom(200)])
 def test_whatever_is_no_kafka_ends_with_a_closed_connection(cluster: Cluster, said: bytes) -> None:
     host, port = cluster.kafka[0].split(":")

@@ -7,7 +7,8 @@ import re
 from contextlib import closing
 
 import pytest
-from system import Programs, Target, pubsub
+from confluent_kafka import KafkaException, Producer
+from system import DEADLINE, Programs, Target, pubsub
 
 CLASSES = {
     "topics": "org.apache.kafka.tools.TopicCommand",
@@ -20,6 +21,7 @@ CLASSES = {
     "reassign-partitions": "org.apache.kafka.tools.reassign.ReassignPartitionsCommand",
     "log-dirs": "org.apache.kafka.tools.LogDirsCommand",
     "cluster": "org.apache.kafka.tools.ClusterTool",
+    "transactions": "org.apache.kafka.tools.TransactionsCommand",
     "acls": "org.apache.kafka.tools.AclCommand",
     "broker-api-versions": "org.apache.kafka.tools.BrokerApiVersionsCommand",
 }
@@ -39,7 +41,9 @@ class Tools:
         tool, *arguments = command.split()
         option = {"leader-election": "--admin.config", "cluster": "--config"}.get(tool, "--command-config")
         start = len(self._programs.printed("tools"))
-        self._programs.feed("tools", "\t".join([CLASSES[tool], *arguments, "--bootstrap-server", self._target.brokers, option, self._settings]))
+        connection = ["--bootstrap-server", self._target.brokers, option, self._settings]
+        words = [*connection, *arguments] if tool == "transactions" else [*arguments, *connection]
+        self._programs.feed("tools", "\t".join([CLASSES[tool], *words]))
 
         def finished() -> list[str]:
             lines = self._programs.printed("tools")[start:]
@@ -140,6 +144,34 @@ def test_reassignment_and_election(target: Target, programs: Programs, tools: To
     tools.run("leader-election --election-type preferred --all-topic-partitions")
     assert len(target.read("moved")) == 10
     assert '"partition":"moved-0"' in tools.attempt("log-dirs --describe --topic-list moved --broker-list 3")[1]
+
+
+def test_transactions(target: Target, tools: Tools) -> None:
+    target.create("held", 1)
+
+    def begin(name: str) -> Producer:
+        producer = target.producer(**{"transactional.id": name, "transaction.timeout.ms": 900_000})
+        producer.init_transactions(DEADLINE)
+        producer.begin_transaction()
+        producer.produce("held", name)
+        assert producer.flush(DEADLINE) == 0
+        return producer
+
+    producers = [begin("stuck"), begin("terminated")]
+    target.send("held", [{"value": "plain"}])
+    assert target.read("held") == []
+    producer_id = re.search(r"stuck \d+ (\d+) Ongoing", tools.run("transactions list"))[1]
+    assert re.search(f"stuck {producer_id} 0 Ongoing 900000 .* held-0", tools.run("transactions describe --transactional-id stuck"))
+    partition = "--topic held --partition 0"
+    assert re.search(f"^{producer_id} 0 .* 0$", tools.run(f"transactions describe-producers {partition}"), re.MULTILINE)
+    # Their coordinators know both, so neither hangs.
+    assert "held" not in tools.run(f"transactions find-hanging {partition} --max-transaction-timeout 0")
+    tools.run(f"transactions abort {partition} --start-offset 0")
+    tools.run("transactions forceTerminateTransaction --transactionalId terminated")
+    tools.shows(f"transactions describe-producers {partition}", r"(?s)None.*None")
+    assert [message.value() for message in target.read("held")] == [b"plain"]
+    with pytest.raises(KafkaException, match="fenced"):
+        producers[1].commit_transaction(DEADLINE)
 
 
 def test_cluster(target: Target, tools: Tools) -> None:

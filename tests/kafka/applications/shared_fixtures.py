@@ -19,6 +19,17 @@ def target(request: pytest.FixtureRequest) -> Iterator[Target]:
 
 
 @pytest.fixture
+def disposable(request: pytest.FixtureRequest) -> Iterator[Target]:
+    """A cluster for one test that breaks it. If the test fails, the brokers' data and logs are kept."""
+    failures = request.session.testsfailed
+    with closing(Kafka(separate_controller=True) if os.environ.get("AGAINST_KAFKA") else Pubsub()) as cluster:
+        yield Target(cluster)
+        if request.session.testsfailed > failures:
+            kept = cluster.directory.rename(f"{cluster.directory}-failed")
+            print(f"The brokers' data and logs are in {kept}")
+
+
+@pytest.fixture
 def programs(tmp_path: Path) -> Iterator[Programs]:
     with closing(Programs(tmp_path)) as started:
         yield started

@@ -67,9 +67,12 @@ class Target:
         found = self.admin.list_topics(timeout=DEADLINE).topics.get(topic)
         return sorted(found.partitions) if found else []
 
+    def producer(self, **more: Any) -> Producer:
+        return Producer({**self._librdkafka, "enable.idempotence": True, **more})
+
     def send(self, topic: str, records: list[dict[str, Any]]) -> None:
         errors = []
-        producer = Producer({**self._librdkafka, "enable.idempotence": True})
+        producer = self.producer()
         for record in records:
             producer.produce(topic, **record, on_delivery=lambda error, _: errors.append(error))
         producer.flush(DEADLINE)
@@ -78,10 +81,10 @@ class Target:
     def consumer(self, group: str, **more: Any) -> Consumer:
         return Consumer({**self._librdkafka, "group.id": group, "enable.auto.commit": False, **more})
 
-    def read(self, topic: str) -> list[Message]:
+    def read(self, topic: str, isolation: str = "read_committed") -> list[Message]:
         """Return all records of a topic, by partition and offset."""
         unfinished, found = set(self.partitions(topic)), []
-        consumer = self.consumer("inspector", **{"enable.partition.eof": True, "fetch.wait.max.ms": 10})
+        consumer = self.consumer("inspector", **{"enable.partition.eof": True, "fetch.wait.max.ms": 10, "isolation.level": isolation})
         consumer.assign([TopicPartition(topic, index, OFFSET_BEGINNING) for index in unfinished])
         while unfinished:
             message = consumer.poll(DEADLINE)
@@ -133,7 +136,7 @@ class Programs:
         return self.file(f"{name}.properties", "".join(f"{key}={value}\n" for key, value in settings.items()))
 
     def start(self, name: str, command: list[str], password: str = "") -> None:
-        with open(self.directory / f"{name}.out", "w") as output, open(self.directory / f"{name}.log", "w") as log:
+        with open(self.directory / f"{name}.out", "w") as output, open(self.directory / f"{name}.log", "a") as log:
             environment = {**os.environ, "KAFKA_PASSWORD": password}
             self._running[name] = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=output, stderr=log, text=True, env=environment, cwd=self.directory
@@ -154,6 +157,9 @@ class Programs:
         self._running[name].stdin.close()
         assert self._running[name].wait(DEADLINE) == 0
         del self._running[name]
+
+    def signal(self, name: str, number: int) -> None:
+        self._running[name].send_signal(number)
 
     def kill(self, name: str) -> None:
         process = self._running.pop(name)

@@ -38,6 +38,8 @@ public final class Differential {
         // The slowest first.
         ClassicGroups.register(all);
         ConsumerProtocolGroups.register(all);
+        Transactions.register(all);
+        TransactionRequests.register(all);
         GroupAdministration.register(all);
         Versions.register(all);
         Requests.register(all);

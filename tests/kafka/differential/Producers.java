@@ -21,7 +21,6 @@ final class Producers {
         all.add("produce.large-record", Producers::largeRecord);
         all.add("produce.append-time", Producers::appendTime);
         all.add("produce.creates-topic", Producers::createsTopic);
-        all.add("produce.transactions", s -> s.check("initTransactions", s.producer("transactional.id=" + s.name)::initTransactions));
     }
 
     private static void records(Scenario s) throws Exception {
@@ -111,6 +110,17 @@ final class Producers {
         s.note("5 MB", () -> producer.send(new ProducerRecord<>(s.name, "x".repeat(5_000_000))));
         s.note("11 MB", () -> producer.send(new ProducerRecord<>(s.name, "x".repeat(11_000_000))));
         s.note("read", () -> s.read(1).get(0).value().length());
+        for (String codec : List.of("gzip", "snappy", "lz4", "zstd")) {
+            var compressing = s.producer("max.request.size=20000000", "compression.type=" + codec);
+            s.note("10 MB with " + codec, () -> compressing.send(new ProducerRecord<>(s.name, "x".repeat(10_000_000))));
+            compressing.close();
+        }
+        var batching = s.producer("max.request.size=20000000", "batch.size=8000000", "linger.ms=60000");
+        for (int index = 0; index < 6; index++) {
+            batching.send(new ProducerRecord<>(s.name, "x".repeat(1_000_000)));
+        }
+        batching.close();
+        s.note("read all", () -> s.read(11).stream().map(record -> record.value().length()).toList());
     }
 
     private static void appendTime(Scenario s) throws Exception {

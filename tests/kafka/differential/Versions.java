@@ -38,6 +38,7 @@ final class Versions {
         Map<String, Case> cases = new LinkedHashMap<>();
         GroupVersions.register(cases);
         AdminVersions.register(cases);
+        TransactionVersions.register(cases);
         cases.put("Produce", Versions::produce);
         cases.put("Fetch", Versions::fetch);
         cases.put("ListOffsets", Versions::listOffsets);
@@ -218,6 +219,7 @@ final class Versions {
         Wire wire = s.broker(1);
         long first = wire.expect(producerId(s, wire, version), "{producerEpoch: 0}").get("producerId").asLong();
         require(first >= 0 && first != producerId(s, wire, version).get("producerId").asLong(), "the id is not new");
+        TransactionVersions.initProducerId(s, version);
     }
 
     private static void apiVersions(Scenario s, int version) throws Exception {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import time
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from confluent_kafka import (
     OFFSET_BEGINNING,
     Consumer,
     ConsumerGroupTopicPartitions,
+    IsolationLevel,
     KafkaException,
     Message,
     Producer,
@@ -31,6 +33,9 @@ from confluent_kafka.admin import (
 )
 
 CONCURRENT_SCENARIOS = 8
+#: librdkafka logs fatal errors at every log level, and scenarios provoke them.
+SILENT = logging.getLogger("librdkafka")
+SILENT.disabled = True
 
 
 class Scenario:
@@ -115,6 +120,25 @@ class Scenario:
             )
         producer.flush(self.deadline)
         return results
+
+    def transactor(self, **settings: Any) -> Producer:
+        """Return an initialized producer whose transactional id is the scenario's name."""
+        producer = Producer(self._settings({"transactional.id": self.name, "transaction.timeout.ms": 600_000, **settings}), logger=SILENT)
+        producer.init_transactions(self.deadline)
+        producer.list_topics(self.name, self.deadline)
+        return producer
+
+    def begin(self, producer: Producer, *values: str) -> None:
+        """Begin a transaction, and write to the first partition."""
+        producer.begin_transaction()
+        for value in values:
+            producer.produce(self.name, value, partition=0)
+        producer.flush(self.deadline)
+
+    def ends(self) -> list[int]:
+        """Return the first partition's last stable offset and high watermark."""
+        levels = [IsolationLevel.READ_COMMITTED, IsolationLevel.READ_UNCOMMITTED]
+        return [self.call("list_offsets", {self.partition(): OffsetSpec.latest()}, isolation_level=level).offset for level in levels]
 
     def fill(self, count: int) -> None:
         self.send([{"value": str(index)} for index in range(count)])
@@ -275,10 +299,72 @@ def configs(s: Scenario) -> None:
     s.settle("resets the others", "['retention.bytes=5000000']", s.overrides)
 
 
+def transactions(s: Scenario) -> None:
+    s.topic(1)
+    producer = s.transactor()
+    s.begin(producer, "aborted")
+    s.note("ends while open", s.ends)
+    s.note("abort", lambda: producer.abort_transaction(s.deadline))
+    s.begin(producer, "first", "second")
+    s.note("commit", lambda: producer.commit_transaction(s.deadline))
+    s.begin(producer)
+    s.note("commit nothing", lambda: producer.commit_transaction(s.deadline))
+    s.settle("ends", "[5, 5]", s.ends)
+    s.note("read_committed", lambda: [(one.offset(), one.value()) for one in s.read(2)])
+    s.note("read_uncommitted", lambda: [(one.offset(), one.value()) for one in s.read(3, isolation_level="read_uncommitted")])
+    s.note("end after a marker", lambda: s.read(1, 4, enable_partition_eof=True))
+    s.note("timeout too long", lambda: s.transactor(transaction_timeout_ms=900_001))
+
+
+def transaction_offsets(s: Scenario, **settings: Any) -> None:
+    s.topic(1)
+    s.fill(3)
+    producer, member = s.transactor(), s.member(**settings)
+    s.poll(member, 3)
+    for offset, end in [(1, producer.commit_transaction), (2, producer.abort_transaction)]:
+        s.begin(producer)
+        producer.send_offsets_to_transaction([s.partition(0, offset, "m")], member.consumer_group_metadata(), s.deadline)
+        s.note(f"while {offset} is pending", s.committed)
+        end(s.deadline)
+        s.note(f"after {end.__name__}", lambda: [(one.offset, one.metadata) for one in member.committed([s.partition()], s.deadline)])
+    former = member.consumer_group_metadata()
+    s.close(member)
+    s.settle("the member has left", "EMPTY", lambda: s.group().state.name)
+    s.begin(producer)
+    s.note("offsets of a former member", lambda: producer.send_offsets_to_transaction([s.partition(0, 3)], former, s.deadline))
+    s.note("abort", lambda: producer.abort_transaction(s.deadline))
+
+
+def transaction_fencing(s: Scenario) -> None:
+    s.topic(1)
+    first = s.transactor()
+    s.begin(first, "fenced")
+    second = s.transactor()
+    s.note("commit of the first", lambda: first.commit_transaction(s.deadline))
+    s.begin(second, "kept")
+    s.note("commit of the second", lambda: second.commit_transaction(s.deadline))
+    s.note("read", lambda: [(one.offset(), one.value()) for one in s.read(1)])
+
+
+def transaction_timeout(s: Scenario) -> None:
+    s.topic(1)
+    producer = s.transactor(transaction_timeout_ms=3_000)
+    producer.begin_transaction()
+    # It has no records, because on a slow machine those could expire in the client.
+    producer.send_offsets_to_transaction([s.partition(0, 1)], s.consumer().consumer_group_metadata(), s.deadline)
+    s.note("stable offset", lambda: s.consumer().committed([s.partition()], s.deadline)[0].offset)
+    s.note("commit", lambda: producer.commit_transaction(s.deadline))
+
+
 SCENARIOS: dict[str, Callable[[Scenario], None]] = {
     "group-range": group,
     "group-cooperative": partial(group, partition_assignment_strategy="cooperative-sticky"),
     "group-consumer": partial(group, group_protocol="consumer"),
+    "transactions": transactions,
+    "transaction-offsets-classic": transaction_offsets,
+    "transaction-offsets-consumer": partial(transaction_offsets, group_protocol="consumer"),
+    "transaction-fencing": transaction_fencing,
+    "transaction-timeout": transaction_timeout,
     "static-member": static_member,
     "pattern-classic": pattern,
     "pattern-consumer": partial(pattern, group_protocol="consumer"),
