@@ -38,6 +38,7 @@ mod segment;
 mod shared;
 mod startup;
 mod transaction;
+mod transactions;
 mod tuning;
 mod volume;
 mod writer;
@@ -59,7 +60,7 @@ use numbers::integer;
 use pubsub_core::control::Hard;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use pubsub_core::limits::STORE_READERS;
-use pubsub_core::partition::{ReplicaWrite, StoredReplica, WriteId};
+use pubsub_core::partition::{ReplicaView, ReplicaWrite, StoredReplica, WriteId};
 use pubsub_core::record::Batch;
 use reader::Readers;
 use rewriter::{Replace, Request};
@@ -68,6 +69,7 @@ use segment::Segments;
 use shared::Shared;
 use startup::{Launch, Threads};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -273,7 +275,24 @@ impl Store {
         end: Offset,
         limits: (usize, Form),
     ) -> Result<Vec<Batch>, StoreError> {
-        let read = self.readers.read(partition, from..end, limits).await;
+        self.reported(self.readers.read(partition, from..end, limits, None).await)
+    }
+
+    /// As [`Store::read_as`] of plain batches, without markers and aborted records. `wanted` must end at or before the view's
+    /// last stable offset.
+    pub(crate) async fn read_visible(
+        &self,
+        partition: TopicPartition,
+        view: &ReplicaView,
+        wanted: Range<Offset>,
+        bytes_max: usize,
+    ) -> Result<Vec<Batch>, StoreError> {
+        debug_assert!(wanted.end <= view.last_stable(), "transactions beyond it are undecided");
+        self.reported(self.readers.read(partition, wanted, (bytes_max, Form::Plain), Some(view.clone())).await)
+    }
+
+    /// Has a batch repaired that a read found corrupt.
+    fn reported<T>(&self, read: Result<T, StoreError>) -> Result<T, StoreError> {
         if let Err(StoreError::Corrupt { partition, base_offset, .. }) = &read {
             // Full means that others are looked after first.
             let _ = self.damaged.try_send((*partition, *base_offset));

@@ -1,5 +1,8 @@
 //! What is left of a log that keeps the newest record of each key. Each replica compacts its own copy below its high watermark, so
 //! copies may differ in older records for a while, never in the newest ones. After Kafka's log cleaner.
+//!
+//! It stays below the last stable offset, so every transaction that it meets is decided. Aborted records go at once, and committed
+//! ones become ordinary records. Their marker is then treated as a tombstone: a replica that has copied the records must get it too.
 
 use crate::ids::Offset;
 
@@ -45,11 +48,14 @@ fn digest(key: &[u8]) -> u128 {
 }
 
 impl Newest {
-    /// Learns the keys of the next batch.
+    /// Learns the keys of the next batch, unless it is a marker or `aborted`.
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn learn(&mut self, batch: &Batch) -> Result<(), BatchError> {
+    pub fn learn(&mut self, batch: &Batch, aborted: bool) -> Result<(), BatchError> {
+        if aborted || batch.is_marker() {
+            return Ok(());
+        }
         let learn = |record: Keyed<'_>| {
             if let Some(key) = record.key {
                 self.offsets.insert(digest(key), record.offset);
@@ -91,7 +97,7 @@ pub struct Compaction {
     gap: Option<Batch>,
     /// Records that are left so far.
     pub records: u64,
-    /// Those of them that delete a key.
+    /// Those of them that delete a key, or are markers.
     pub deletions: u64,
 }
 
@@ -107,10 +113,16 @@ impl Compaction {
     }
 
     /// Decides about the next batch. Of one that is `remembered` to tell what its idempotent producer sends again, the header stays.
+    /// `aborted` says that it has records of an aborted transaction.
     ///
     /// # Errors
     /// As [`Batch::plain`].
-    pub fn next(&mut self, batch: &Batch, remembered: bool) -> Result<Fate, BatchError> {
+    pub fn next(&mut self, batch: &Batch, remembered: bool, aborted: bool) -> Result<Fate, BatchError> {
+        let is_marker = batch.is_marker();
+        if is_marker && batch.base_offset() >= self.settled {
+            (self.deletions, self.records, self.gap) = (self.deletions + 1, self.records + 1, None);
+            return Ok(Fate::Stays);
+        }
         let mut deletions = 0;
         let keeps = |record: Keyed<'_>| {
             let deletes = record.deletes && record.key.is_some();
@@ -119,12 +131,14 @@ impl Compaction {
             deletions += u64::from(keeps && deletes);
             keeps
         };
-        let (thinned, left) = batch.thinned(keeps)?;
+        let (thinned, left) =
+            if aborted || is_marker { (Thinned::Nothing, 0) } else { batch.thinned(keeps)? };
         self.deletions += deletions;
         self.records += u64::from(left);
         let before = self.gap.take();
         Ok(match thinned {
-            Thinned::Some(thin) => Fate::Becomes(thin),
+            Thinned::Some(thin) => Fate::Becomes(thin.without_transaction()),
+            Thinned::Whole if batch.transaction().is_some() => Fate::Becomes(batch.without_transaction()),
             Thinned::Whole if left > 0 || remembered => Fate::Stays,
             Thinned::Nothing if remembered => Fate::Becomes(batch.emptied()),
             Thinned::Whole | Thinned::Nothing => {
@@ -139,6 +153,9 @@ impl Compaction {
         })
     }
 }
+
+#[cfg(test)]
+mod transaction_tests;
 
 #[cfg(test)]
 mod tests {
@@ -171,14 +188,14 @@ mod tests {
     fn compact(log: &[Batch], (from, to): (Offset, Offset), settled: Offset) -> Vec<Batch> {
         let mut newest = Newest::default();
         let fresh = log.iter().filter(|batch| batch.end_offset() > from && batch.end_offset() <= to);
-        fresh.for_each(|batch| newest.learn(batch).unwrap());
+        fresh.for_each(|batch| newest.learn(batch, false).unwrap());
         let (mut way, mut left) = (Compaction::new(newest, settled), Vec::new());
         for batch in log {
             if batch.end_offset() > to {
                 left.push(batch.clone());
                 continue;
             }
-            match way.next(batch, false).unwrap() {
+            match way.next(batch, false, false).unwrap() {
                 Fate::Stays => left.push(batch.clone()),
                 Fate::Becomes(other) => left.push(other),
                 Fate::Joins(gap) => *left.last_mut().unwrap() = gap,

@@ -6,6 +6,7 @@
 //! the very same machines.
 
 pub mod access;
+pub mod active_producers;
 pub mod amount;
 pub mod backup;
 pub mod compaction;
@@ -13,6 +14,7 @@ pub mod control;
 pub mod group;
 pub mod ids;
 pub mod invariants;
+pub mod isolation;
 pub mod kafka;
 pub mod later;
 pub mod limits;

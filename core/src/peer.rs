@@ -7,6 +7,8 @@
 use crate::access::{Grant, Subject};
 use crate::control::Extras;
 use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
+use crate::isolation::{Aborted, Isolation};
+use crate::partition::ReplicaView;
 use crate::record::timestamps::TimeQuery;
 use crate::wire::admin::{AlterTopicRequest, CreateTopicRequest};
 use crate::wire::error::Problem;
@@ -67,6 +69,12 @@ pub enum Request {
     CountBytes(Vec<(TopicPartition, Range<Offset>)>, u64),
     /// Returns each [`LeaderEpoch`] of the receiver's replica with its first [`Offset`], in order.
     ListEpochs(TopicPartition),
+    /// Returns the partition, producer and first offset of the oldest open transaction in each partition that the receiver leads.
+    /// Needs [`crate::group::transactions::TRANSACTIONS_LEVEL`].
+    ListOpenTransactions,
+    /// Returns each [`crate::active_producers::ActiveProducer`] of the receiver's replica. Needs
+    /// [`crate::group::transactions::TRANSACTIONS_LEVEL`].
+    ListProducers(TopicPartition),
 }
 
 impl Request {
@@ -92,6 +100,19 @@ pub struct Fetch {
     /// Whether the reader gets batches as they are stored, and decides for itself what to do at an offset outside the log.
     /// A follower then serves only offsets that it knows to be committed.
     pub exact: bool,
+    /// How far an exact reader reads. Any other gets only the records outside transactions and those of committed ones.
+    #[serde(default)]
+    pub isolation: Isolation,
+}
+
+impl Fetch {
+    /// Returns where this reader's records end in a replica.
+    pub fn readable_end(&self, view: &ReplicaView) -> Offset {
+        match self.exact {
+            true => self.isolation.end(view.high_watermark, view.last_stable()),
+            false => view.visible_end(),
+        }
+    }
 }
 
 /// Where a [`Fetch`] reads one partition.
@@ -109,9 +130,9 @@ pub struct FetchPartition {
 pub type FetchedPartition = (usize, Result<PageHead, Box<Problem>>);
 
 /// The state of the replica that served a partition of a [`Fetch`].
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PageHead {
-    /// The requested offset, or the next one that the log still has.
+    /// The requested offset, or a later one if the reader has no records before that.
     pub from: Offset,
     /// The first offset that is kept.
     pub log_start: Offset,
@@ -123,6 +144,15 @@ pub struct PageHead {
     pub leader_epoch: LeaderEpoch,
     /// The length of its batches in the body.
     pub bytes: usize,
+    /// See [`Fetch::readable_end`]; `None` if it is the high watermark.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readable_end: Option<Offset>,
+    /// Transactions below it are decided; `None` if it is the high watermark.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_stable: Option<Offset>,
+    /// The aborted transactions among its batches, for [`Isolation::ReadCommitted`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aborted: Vec<Aborted>,
 }
 
 /// The state of the replica that served an export.

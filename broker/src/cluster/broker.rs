@@ -195,6 +195,7 @@ impl Broker {
                     | AppendError::UnexpectedEnd { .. }
                     | AppendError::OutOfOrder { .. }
                     | AppendError::ProducerFenced { .. }
+                    | AppendError::NotInTransaction
                     | AppendError::Duplicate
                     | AppendError::StorageFull
                     | AppendError::Overloaded

@@ -1,22 +1,23 @@
 //! The first record of a time.
 
-use crate::cluster::broker::Broker;
-use crate::store::StoreError;
+use crate::store::{Form, Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
+use std::ops::Range;
 
-/// Searches the first record that is not older than `ms`, by halves: leaders' clocks make timestamps rise with offsets.
+/// Searches the first record that is not older than `ms`, by halves: leaders' clocks make timestamps rise with offsets. The result
+/// may be the offset of a marker or an aborted record, from which readers continue to the next record that they get.
 ///
 /// # Errors
 /// When a batch can't be read.
 pub(crate) async fn first_since(
-    broker: &Broker,
+    store: &Store,
     tp: TopicPartition,
-    (mut low, mut high): (Offset, Offset),
+    Range { start: mut low, end: mut high }: Range<Offset>,
     ms: i64,
 ) -> Result<Offset, StoreError> {
     while low < high {
         let middle = low + (high - low) / 2;
-        let batches = broker.read(tp, middle, high, 1).await?;
+        let batches = store.read_as(tp, middle, high, (1, Form::Plain)).await?;
         // Compaction may have left nothing there.
         let Some(batch) = batches.first() else {
             high = middle;

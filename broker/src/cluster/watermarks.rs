@@ -10,10 +10,11 @@ use crate::peer::link::Links;
 use bytes::Bytes;
 use futures::future::join_all;
 use pubsub_core::control::image::Image;
-use pubsub_core::ids::{BrokerId, TopicPartition};
+use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::wire::internal::PartitionEnds;
 use pubsub_core::wire::link::Kind;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,7 +32,44 @@ const NEWEST_WITHIN: Duration = Duration::from_millis(250);
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 /// What leaders said, by partition; those that they do not lead are missing.
-pub(crate) type Said = BTreeMap<TopicPartition, PartitionEnds>;
+type Said = BTreeMap<TopicPartition, Watermarks>;
+
+/// A replica's watermarks. Brokers of 0.2.0 send and read only `ends`, and have no transactions.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Watermarks {
+    #[serde(flatten)]
+    pub(crate) ends: PartitionEnds,
+    last_stable: Option<Offset>,
+    visible_end: Option<Offset>,
+    log_end: Option<Offset>,
+}
+
+impl Watermarks {
+    fn of(partition: TopicPartition, seen: &ReplicaView) -> Self {
+        let ReplicaView { leader_epoch, log_start, high_watermark, acked_end, log_end, .. } = *seen;
+        Self {
+            ends: PartitionEnds { partition, leader_epoch, log_start, high_watermark, acked_end },
+            last_stable: Some(seen.last_stable()),
+            visible_end: Some(seen.visible_end()),
+            log_end: Some(log_end),
+        }
+    }
+
+    /// See [`ReplicaView::last_stable`].
+    pub(crate) fn last_stable(&self) -> Offset {
+        self.last_stable.unwrap_or(self.ends.high_watermark)
+    }
+
+    /// Returns whether the log has nothing but markers and aborted records.
+    pub(crate) fn is_all_hidden(&self) -> bool {
+        self.visible_end == Some(self.ends.log_start) && self.last_stable == self.log_end
+    }
+
+    /// Returns the ends with [`ReplicaView::visible_end`] as the high watermark.
+    fn visible(self) -> PartitionEnds {
+        PartitionEnds { high_watermark: self.visible_end.unwrap_or(self.ends.high_watermark), ..self.ends }
+    }
+}
 
 /// Why a leader said nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,36 +112,35 @@ impl Ends {
     }
 
     /// Answers another broker for the partitions that are led here.
-    pub(crate) fn led_here(&self, partitions: &[TopicPartition]) -> Vec<PartitionEnds> {
+    pub(crate) fn led_here(&self, partitions: &[TopicPartition]) -> Vec<Watermarks> {
         let led = partitions.iter().filter_map(|at| self.held_here(*at, |role| role == Role::Leader));
         led.collect()
     }
 
     /// Returns a partition's watermarks if that broker responds and leads it.
-    pub(crate) async fn at_leader(
-        &self,
-        leader: BrokerId,
-        partition: TopicPartition,
-    ) -> Option<PartitionEnds> {
+    pub(crate) async fn at_leader(&self, leader: BrokerId, partition: TopicPartition) -> Option<Watermarks> {
         if leader == self.me {
             return self.held_here(partition, |role| role == Role::Leader);
         }
         self.ask(leader, &[partition], PATIENCE).await.ok()?.remove(&partition)
     }
 
-    fn held_here(&self, partition: TopicPartition, fits: impl Fn(Role) -> bool) -> Option<PartitionEnds> {
+    fn held_here(&self, partition: TopicPartition, fits: impl Fn(Role) -> bool) -> Option<Watermarks> {
         let view = self.replicas.view(partition)?;
         let seen = view.borrow();
-        fits(seen.role).then(|| ends(partition, &seen))
+        fits(seen.role).then(|| Watermarks::of(partition, &seen))
     }
 
-    /// Returns where partitions begin and end: as the replica here has it if it is in sync, else as the leader says. Those of
-    /// which nobody says anything in time are missing.
+    /// Returns where partitions begin and end for readers of committed records: as the replica here has it if it is in sync, else
+    /// as the leader says. Those of which nobody says anything in time are missing.
     ///
     /// # Cancel safety
     /// Safe: nothing is changed.
-    pub(crate) async fn of(&self, partitions: BTreeSet<TopicPartition>) -> Said {
-        let Some(image) = self.images.borrow().clone() else { return Said::new() };
+    pub(crate) async fn of(
+        &self,
+        partitions: BTreeSet<TopicPartition>,
+    ) -> BTreeMap<TopicPartition, PartitionEnds> {
+        let Some(image) = self.images.borrow().clone() else { return BTreeMap::new() };
         let (mut known, mut elsewhere) = (Said::new(), BTreeMap::<BrokerId, Vec<TopicPartition>>::new());
         for partition in partitions {
             let Some(entry) = image.partition(partition) else { continue };
@@ -119,7 +156,7 @@ impl Ends {
             elsewhere.iter().flat_map(|(leader, all)| all.chunks(ASKED_MAX).map(move |some| (*leader, some)));
         let said = join_all(asked.map(|(leader, some)| self.ask(leader, some, PATIENCE))).await;
         known.extend(said.into_iter().flatten().flatten());
-        known
+        known.into_iter().map(|(partition, found)| (partition, found.visible())).collect()
     }
 
     /// Waits until the replica here shows every record that was acknowledged before this call, at most 250 ms: in vain where
@@ -188,7 +225,7 @@ impl Ends {
             *last = Some((asked_at, answer));
         }
         let (_, answer) = last.as_ref().expect("it was asked");
-        answer.as_ref().map(|said| said.get(&partition).copied()).map_err(|unheard| *unheard)
+        answer.as_ref().map(|said| said.get(&partition).map(|found| found.ends)).map_err(|unheard| *unheard)
     }
 
     /// Asks one other broker.
@@ -201,17 +238,30 @@ impl Ends {
         let body = Bytes::from(serde_json::to_vec(partitions).expect("plain data"));
         let answer = self.questions.ask(leader, Kind::Ends, [body, Bytes::new()], within).await;
         let answer = answer.map_err(|_| Unheard::Silent)?;
-        let said: Vec<PartitionEnds> = serde_json::from_slice(&answer).map_err(|_| Unheard::Unable)?;
-        Ok(said.into_iter().map(|ends| (ends.partition, ends)).collect())
+        let said: Vec<Watermarks> = serde_json::from_slice(&answer).map_err(|_| Unheard::Unable)?;
+        Ok(said.into_iter().map(|found| (found.ends.partition, found)).collect())
     }
 }
 
-fn ends(partition: TopicPartition, seen: &ReplicaView) -> PartitionEnds {
-    PartitionEnds {
-        partition,
-        leader_epoch: seen.leader_epoch,
-        log_start: seen.log_start,
-        high_watermark: seen.high_watermark,
-        acked_end: seen.acked_end,
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use pubsub_core::ids::{LeaderEpoch, TopicId};
+
+    #[test]
+    fn watermarks_are_exchanged_with_brokers_that_know_no_transactions() {
+        let partition = TopicPartition { topic: TopicId(uuid::Uuid::from_u128(7)), partition: 3 };
+        let ends = PartitionEnds {
+            partition,
+            leader_epoch: LeaderEpoch(2),
+            log_start: 9,
+            high_watermark: 9,
+            acked_end: 10,
+        };
+        let read: Watermarks = serde_json::from_slice(&serde_json::to_vec(&ends).unwrap()).unwrap();
+        assert_eq!((read.visible(), read.last_stable(), read.is_all_hidden()), (ends, 9, false));
+        let written = serde_json::to_vec(&Watermarks { last_stable: Some(9), ..read }).unwrap();
+        assert_eq!(serde_json::from_slice::<PartitionEnds>(&written).unwrap(), ends);
     }
 }

@@ -13,6 +13,7 @@ use futures::FutureExt;
 use futures::future::{select_all, try_join_all};
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::isolation::Isolation;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{Fetched, Listed};
 use pubsub_core::kafka::requests::{FetchFrom, ListOffset};
@@ -89,6 +90,7 @@ fn plain_part(fetch: &Fetch, index: usize, response: &http::Response<Bytes>) -> 
         log_end: number(LOG_END_HEADER)?,
         leader_epoch: LeaderEpoch(number(LEADER_EPOCH_HEADER)?.try_into().ok()?),
         bytes: body.len(),
+        ..PageHead::default()
     };
     Some((index, Ok(head), body))
 }
@@ -135,8 +137,8 @@ fn stored_part(fetch: &Fetch, index: usize, fetched: &Fetched) -> Option<Part> {
     for batches in fetched.batches.iter().filter(|_| fetch.bytes_max > 0) {
         Batch::of_fetched(batches)?.iter().for_each(|batch| body.extend_from_slice(batch.bytes()));
     }
-    let (from, leader_epoch) = (from.max(log_start), LeaderEpoch::default());
-    let head = PageHead { from, log_start, high_watermark, log_end, leader_epoch, bytes: body.len() };
+    let (from, bytes) = (from.max(log_start), body.len());
+    let head = PageHead { from, log_start, high_watermark, log_end, bytes, ..PageHead::default() };
     Some((index, Ok(head), body.into()))
 }
 
@@ -147,15 +149,19 @@ const LIST_OFFSETS_VERSION: i16 = 7;
 pub(crate) async fn serve(service: &Service, request: KafkaRequest) -> Vec<u8> {
     let image = service.cluster_layer().image();
     let topic = |at: TopicPartition| Topic::of(image.as_deref()?, at.topic);
+    // There are no transactions while such a broker is in the cluster.
+    let isolation = Isolation::ReadUncommitted;
     match request {
         KafkaRequest::Fetch { wanted, bytes_max, wait_ms } => {
             let topics: Vec<Topic> = wanted.iter().filter_map(|(at, _)| topic(*at)).collect();
             let until = Instant::now() + Duration::from_millis(wait_ms);
-            write_fetched(&fetched(service, &SYSTEM, (&topics, &wanted), (1, bytes_max), until, true).await.0)
+            let read =
+                fetched(service, &SYSTEM, (&topics, &wanted), (1, bytes_max), until, (isolation, true));
+            write_fetched(&read.await.0)
         }
         KafkaRequest::ListOffset(at, timestamp) => {
             let found = topic(at).map(|topic| (topic, at)).ok_or(Code::NotLeaderOrFollower);
-            let asked = ListOffset { leader_epoch: -1, timestamp };
+            let asked = ListOffset { leader_epoch: -1, timestamp, isolation };
             let listed = match listed(service, &SYSTEM, found, (asked, LIST_OFFSETS_VERSION), true).await {
                 // It does not know that code.
                 Listed { code: Code::OffsetNotAvailable, .. } => Listed::nothing(Code::LeaderNotAvailable),

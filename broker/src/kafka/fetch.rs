@@ -10,6 +10,7 @@ use crate::service::topics::Topic;
 use futures::FutureExt;
 use futures::future::Either;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::isolation::Isolation;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{self, Fetched};
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -39,7 +40,7 @@ impl Conversation {
         let mut wait = millis(asked.wait_ms, Duration::from_millis(POLL_TIMEOUT_MS_MAX));
         let bytes_max = usize::try_from(asked.bytes_max).unwrap_or(0).min(POLL_BYTES_MAX);
         let bytes_min = usize::try_from(asked.bytes_min).unwrap_or(0).min(bytes_max.max(1));
-        let (mut topics, mut wanted) = (Vec::<Topic>::new(), Vec::new());
+        let (mut topics, mut wanted, isolation) = (Vec::<Topic>::new(), Vec::new(), asked.isolation);
         let asked = each(asked.topics, |name, index, from| {
             let (topic, at) = self.place(name, index).inspect_err(|_| wait = Duration::ZERO)?;
             if topics.last().is_none_or(|last| last.id != topic.id) {
@@ -54,8 +55,15 @@ impl Conversation {
         let ((service, cx), until) = (self.caller(), Instant::now() + wait);
         let only_here = self.kafka.outside.is_none();
         let reply = async move {
-            let (fetched, lease) =
-                fetched(&service, &cx, (&topics, &wanted), (bytes_min, bytes_max), until, only_here).await;
+            let (fetched, lease) = fetched(
+                &service,
+                &cx,
+                (&topics, &wanted),
+                (bytes_min, bytes_max),
+                until,
+                (isolation, only_here),
+            )
+            .await;
             let mut fetched = fetched.into_iter();
             let mut answer = |(index, found): (i32, Result<(), Code>)| {
                 (index, found.map_or_else(refused, |()| fetched.next().unwrap_or_default()))
@@ -76,44 +84,51 @@ pub(crate) async fn fetched(
     (topics, wanted): (&[Topic], &[(TopicPartition, FetchFrom)]),
     (bytes_min, bytes_max): (usize, usize),
     until: Instant,
-    only_here: bool,
+    (isolation, only_here): (Isolation, bool),
 ) -> (Vec<Fetched>, Lease) {
     let cursors = wanted.iter().map(|(at, from)| Cursor {
         bytes_max: usize::try_from(from.bytes_max).unwrap_or(0).max(1),
         leader_epoch: u32::try_from(from.leader_epoch).ok().filter(|_| only_here).map(LeaderEpoch),
         ..Cursor::new(*at, Offset::try_from(from.offset).unwrap_or(Offset::MAX))
     });
-    let reading = Reading { only_here, bytes_max: bytes_max.max(1), ..Reading::exact(service, topics, cx) };
+    let reading =
+        Reading { only_here, isolation, bytes_max: bytes_max.max(1), ..Reading::exact(service, topics, cx) };
     let cursors: Vec<_> = cursors.collect();
     if bytes_min > 1 && Instant::now() < until {
         reading.await_bytes(&cursors, bytes_min as u64, until).await;
     }
     let filled = reading.each(cursors, until).await;
     let (mut left, mut results) = (filled.bytes_max, HashMap::with_capacity(wanted.len()));
-    results.extend(filled.pages.iter().map(|(cursor, page)| (cursor.at, converted(cursor, page, &mut left))));
+    results.extend(
+        filled.pages.iter().map(|(cursor, page)| (cursor.at, converted(cursor, page, isolation, &mut left))),
+    );
     results.extend(filled.failed.iter().map(|(cursor, error)| (cursor.at, refused(topic_code(error)))));
     let result = |at| results.remove(at).unwrap_or_else(|| refused(Code::InvalidRequest));
     (wanted.iter().map(|(at, _)| at).map(result).collect(), filled.lease)
 }
 
 /// Converts the batches of a page, while `left` bytes of the response last.
-fn converted(cursor: &Cursor, page: &Page, left: &mut usize) -> Fetched {
+fn converted(cursor: &Cursor, page: &Page, isolation: Isolation, left: &mut usize) -> Fetched {
     if let Err(code) = check_epoch(cursor.leader_epoch, page.leader_epoch) {
         return refused(code);
     }
     let code = if cursor.is_in_log(page) { Code::None } else { Code::OffsetOutOfRange };
-    let (mut batches, mut bytes) = (Vec::new(), 0);
+    let (mut batches, mut bytes, mut end) = (Vec::new(), 0, 0);
     for batch in page.batches.iter().filter(|_| code == Code::None) {
         // Batches that were compressed for HTTP grow many times.
         if bytes >= cursor.bytes_max.min(*left) {
             break;
         }
+        end = batch.end_offset();
         let Ok(batch) = batch.to_kafka() else { return refused(Code::CorruptMessage) };
         bytes += batch.len();
         batches.push(batch);
     }
     *left = left.saturating_sub(bytes);
-    Fetched { code, high_watermark: page.high_watermark, log_start: page.log_start, batches }
+    let aborted = page.aborted.iter().copied().filter(|aborted| aborted.first_offset < end);
+    let aborted = (isolation == Isolation::ReadCommitted).then(|| aborted.collect());
+    let Page { high_watermark, last_stable, log_start, .. } = *page;
+    Fetched { code, high_watermark, log_start, last_stable, aborted, batches }
 }
 
 /// Checks the leader epoch that a client expects, if any.

@@ -7,6 +7,7 @@ use crate::service::context::Context;
 use crate::service::offsets::LeaderView;
 use futures::future::join_all;
 use pubsub_core::ids::{LeaderEpoch, Offset};
+use pubsub_core::isolation::Isolation;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::answers::{self, Listed};
 use pubsub_core::kafka::codec::{Reader, Writer};
@@ -75,7 +76,7 @@ pub(crate) async fn listed(
     let found = async {
         let spec = asked.spec(v).ok_or(Code::UnsupportedVersion)?;
         let view = leader_view(service, cx, place, asked.leader_epoch, only_here).await?;
-        look_up(service, &view, spec, only_here).await
+        look_up(service, &view, (spec, asked.isolation), only_here).await
     };
     match found.await {
         Ok(Some((offset, timestamp_ms, epoch))) => Listed {
@@ -94,7 +95,7 @@ pub(crate) async fn listed(
 async fn look_up(
     service: &Service,
     view: &LeaderView,
-    spec: OffsetSpec,
+    (spec, isolation): (OffsetSpec, Isolation),
     only_here: bool,
 ) -> Result<Option<(Offset, Option<i64>, LeaderEpoch)>, Code> {
     let ends = view.ends();
@@ -110,8 +111,8 @@ async fn look_up(
         OffsetSpec::Latest | OffsetSpec::Time(TimeQuery::Greatest) if !knows_end => {
             Err(Code::OffsetNotAvailable)
         }
-        OffsetSpec::Latest => Ok(Some((ends.high_watermark, None, ends.leader_epoch))),
-        OffsetSpec::Time(query) => match service.search_time(view, query).await {
+        OffsetSpec::Latest => Ok(Some((view.end(isolation), None, ends.leader_epoch))),
+        OffsetSpec::Time(query) => match service.search_time(view, query, isolation).await {
             Ok(None) if !knows_end => Err(Code::OffsetNotAvailable),
             Ok(found) => Ok(found.map(|found| (found.offset, Some(found.timestamp_ms), found.leader_epoch))),
             Err(error) => Err(topic_code(&error)),

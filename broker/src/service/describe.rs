@@ -7,7 +7,7 @@ use crate::service::topics::Topic;
 use pubsub_core::access::Grants;
 use pubsub_core::control::image::{BrokerState, Image, PartitionEntry, TopicEntry};
 use pubsub_core::ids::{BrokerId, TopicId, TopicPartition};
-use pubsub_core::partition::Role;
+use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::wire::admin::{
     BrokerDescription, BrokerStanding, ControllerDescription, PartitionDescription, TopicDescription,
 };
@@ -125,7 +125,7 @@ fn describe_partition(service: &Service, tp: TopicPartition, entry: &PartitionEn
         lag: lag.collect(),
         leads_in: view.as_ref().filter(|view| view.role == Role::Leader).map(|view| view.leader_epoch),
         log_start: view.as_ref().map(|view| view.log_start),
-        high_watermark: view.as_ref().map(|view| view.high_watermark),
+        high_watermark: view.as_ref().map(ReplicaView::visible_end),
         log_end: view.as_ref().map(|view| view.log_end),
     }
 }

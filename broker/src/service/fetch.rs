@@ -13,7 +13,9 @@ use bytes::Bytes;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::group::Reader;
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, LeaderEpoch, Offset, TopicName, TopicPartition};
-use pubsub_core::peer::{Fetch, FetchedPartition, PageHead, Request};
+use pubsub_core::isolation::Isolation;
+use pubsub_core::memory::READ_BYTES;
+use pubsub_core::peer::{Fetch, FetchedPartition, Request};
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::partition_of_key;
 use pubsub_core::wire::moment::time_meant;
@@ -80,6 +82,8 @@ pub(crate) struct Reading<'a> {
     pub(crate) only_here: bool,
     /// See [`Fetch::exact`]. The partitions are read in the order given.
     pub(crate) exact: bool,
+    /// See [`Fetch::isolation`].
+    pub(crate) isolation: Isolation,
     /// Most records of all pages together.
     pub(crate) records_max: u32,
     /// About so many bytes of all pages together, but one batch at least.
@@ -116,6 +120,7 @@ impl<'a> Reading<'a> {
             newest: false,
             only_here: false,
             exact: true,
+            isolation: Isolation::ReadUncommitted,
             records_max: u32::MAX,
             bytes_max: 1,
             whole_batches: true,
@@ -135,7 +140,7 @@ impl<'a> Reading<'a> {
         if self.only_here {
             vec![me]
         } else if self.exact {
-            let here = self.service.has_committed(cursor.at, cursor.from).then_some(me);
+            let here = self.service.has_readable(cursor.at, cursor.from, self.isolation).then_some(me);
             here.into_iter().chain(entry.leader).collect()
         } else {
             candidates(
@@ -150,6 +155,13 @@ impl<'a> Reading<'a> {
 }
 
 impl Service {
+    /// Returns the memory to reserve for a read of these partitions: the size of their largest batch.
+    pub(crate) fn read_bytes(&self, partitions: impl IntoIterator<Item = TopicPartition>) -> usize {
+        let Some(image) = self.broker.image() else { return READ_BYTES };
+        let topics = partitions.into_iter().filter_map(|at| image.topics.get(&at.topic));
+        topics.map(|topic| topic.config.batch_bytes_max()).fold(READ_BYTES, usize::max)
+    }
+
     /// Returns a cached page with a record, unless this broker knows that the log has changed there.
     pub(crate) fn current_page(&self, place: TopicPartition, offset: Offset) -> Option<Arc<Indexed>> {
         let page = self.pages.find(place, offset)?;
@@ -185,15 +197,12 @@ fn decode_fetched(
 ) -> Option<Fetched> {
     let decode = |(index, head): FetchedPartition| {
         let partition = *partitions.get(index)?;
-        let PageHead { from, log_start, high_watermark, log_end, leader_epoch, bytes } = match head {
+        let head = match head {
             Ok(head) => head,
             Err(problem) => return Some((index, Err(ServiceError(problem)))),
         };
-        let batches = split_batches((bytes <= body.len()).then(|| body.split_to(bytes))?)?;
-        Some((
-            index,
-            Ok(Page { partition, from, batches, log_start, high_watermark, log_end, leader_epoch, replica }),
-        ))
+        let batches = split_batches((head.bytes <= body.len()).then(|| body.split_to(head.bytes))?)?;
+        Some((index, Ok(Page::of(partition, replica, head, batches))))
     };
     heads.into_iter().map(decode).collect()
 }

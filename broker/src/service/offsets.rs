@@ -7,7 +7,8 @@ use crate::service::error::{ServiceResult, topic_not_found, unreadable};
 use crate::service::fetch::{Cursor, PATIENCE, Reading, candidates, nobody};
 use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use pubsub_core::partition::{Epochs, ReplicaView};
+use pubsub_core::isolation::Isolation;
+use pubsub_core::partition::Epochs;
 use pubsub_core::peer::{Request, Start};
 use pubsub_core::record::LARGE_KAFKA_LEVEL;
 use pubsub_core::record::timestamps::{TimeQuery, Timestamped};
@@ -31,11 +32,17 @@ const STARTS: &str = "use earliest, latest, an offset, timestamp:<ms> or an RFC 
 pub(crate) struct LeaderView {
     leader: BrokerId,
     ends: PartitionEnds,
+    last_stable: Offset,
 }
 
 impl LeaderView {
     pub(crate) fn ends(&self) -> PartitionEnds {
         self.ends
+    }
+
+    /// Returns where a Kafka consumer's reads end.
+    pub(crate) fn end(&self, isolation: Isolation) -> Offset {
+        isolation.end(self.ends.high_watermark, self.last_stable)
     }
 }
 
@@ -75,14 +82,14 @@ impl Service {
     /// # Errors
     /// 503 if it has none that serves, 500 if it can't be read.
     pub(crate) async fn offset_here(&self, tp: TopicPartition, start: Start) -> ServiceResult<Offset> {
-        let ReplicaView { log_start, high_watermark, .. } =
-            self.broker.online_view(tp).ok_or_else(|| nobody(tp.partition))?;
+        let view = self.broker.online_view(tp).ok_or_else(|| nobody(tp.partition))?;
+        let (log_start, end) = (view.log_start, view.visible_end());
         match start {
             Start::Offset(offset) => Ok(offset),
             Start::Earliest => Ok(log_start),
-            Start::Latest => Ok(high_watermark),
+            Start::Latest => Ok(end),
             Start::Timestamp(ms) => {
-                let found = first_since(&self.broker, tp, (log_start, high_watermark), ms).await;
+                let found = first_since(&self.broker.inner.store, tp, log_start..end, ms).await;
                 found.map_err(|error| unreadable(&error))
             }
         }
@@ -158,11 +165,11 @@ impl Service {
     ) -> ServiceResult<LeaderView> {
         cx.may_consume(topic.name.as_str(), None)?;
         let leader = self.leader(at).filter(|_| !only_here).unwrap_or(self.id);
-        let ends = self.broker.ends().at_leader(leader, at).await.ok_or_else(|| nobody(at.partition))?;
-        Ok(LeaderView { leader, ends })
+        let found = self.broker.ends().at_leader(leader, at).await.ok_or_else(|| nobody(at.partition))?;
+        Ok(LeaderView { leader, ends: found.ends, last_stable: found.last_stable() })
     }
 
-    /// Searches the committed records by the timestamps that Kafka clients see.
+    /// Searches by the timestamps that Kafka clients see. As in Kafka, it may find a marker or an aborted record.
     ///
     /// # Errors
     /// 503 if the replica does not respond, 500 if it can't be read.
@@ -170,8 +177,9 @@ impl Service {
         &self,
         view: &LeaderView,
         query: TimeQuery,
+        isolation: Isolation,
     ) -> ServiceResult<Option<Timestamped>> {
-        let (at, offsets) = (view.ends.partition, view.ends.log_start..view.ends.high_watermark);
+        let (at, offsets) = (view.ends.partition, view.ends.log_start..view.end(isolation));
         if offsets.is_empty() {
             return Ok(None);
         }

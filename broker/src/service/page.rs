@@ -3,6 +3,8 @@
 
 use bytes::Bytes;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use pubsub_core::isolation::Aborted;
+use pubsub_core::peer::PageHead;
 use pubsub_core::record::{Batch, BatchError, Record, RecordStart};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,14 +26,20 @@ const CACHED_FOR: Duration = Duration::from_secs(30);
 pub(crate) struct Page {
     /// The partition.
     pub(crate) partition: u32,
-    /// As asked for, or the log's start if that is later.
+    /// As asked for, or later if the reader has no records before that.
     pub(crate) from: Offset,
     /// Whole batches; the ends may have to be trimmed. An exact read returns them as stored, and their records cannot be iterated.
     pub(crate) batches: Vec<Batch>,
     /// The first offset that is kept.
     pub(crate) log_start: Offset,
-    /// Records below it are committed.
+    /// Where this reader's records end. Every protocol but Kafka's calls it the high watermark.
+    pub(crate) readable_end: Offset,
+    /// Transactions below it are decided.
+    pub(crate) last_stable: Offset,
+    /// Records below it are replicated.
     pub(crate) high_watermark: Offset,
+    /// The aborted transactions among the batches, for a Kafka consumer of committed records.
+    pub(crate) aborted: Vec<Aborted>,
     /// Next offset to be appended.
     pub(crate) log_end: Offset,
     /// The leader's epoch.
@@ -41,24 +49,57 @@ pub(crate) struct Page {
 }
 
 impl Page {
+    /// Returns a page that a replica has described by this head.
+    pub(crate) fn of(partition: u32, replica: BrokerId, head: PageHead, batches: Vec<Batch>) -> Self {
+        let PageHead { from, log_start, high_watermark, log_end, leader_epoch, aborted, .. } = head;
+        Self {
+            partition,
+            from,
+            batches,
+            log_start,
+            readable_end: head.readable_end.unwrap_or(high_watermark),
+            last_stable: head.last_stable.unwrap_or(high_watermark),
+            high_watermark,
+            aborted,
+            log_end,
+            leader_epoch,
+            replica,
+        }
+    }
+
+    /// Describes the page for another broker.
+    pub(crate) fn head(&self) -> PageHead {
+        let Self { from, log_start, high_watermark, log_end, leader_epoch, .. } = *self;
+        let if_lower = |end| (end < high_watermark).then_some(end);
+        PageHead {
+            from,
+            log_start,
+            high_watermark,
+            log_end,
+            leader_epoch,
+            bytes: self.bytes(),
+            readable_end: if_lower(self.readable_end),
+            last_stable: if_lower(self.last_stable),
+            aborted: self.aborted.clone(),
+        }
+    }
+
     /// Iterates over the committed records from `from` on.
     pub(crate) fn records(&self) -> impl Iterator<Item = Record<'_>> {
-        let wanted = self.from..self.high_watermark;
+        let wanted = self.from..self.readable_end;
         self.batches.iter().flat_map(Batch::records).filter(move |record| wanted.contains(&record.offset))
     }
 
     /// Returns up to where the page reaches.
     pub(crate) fn end(&self) -> Offset {
-        self.batches.last().map_or(self.from, Batch::end_offset).min(self.high_watermark)
+        self.batches.last().map_or(self.from, Batch::end_offset).min(self.readable_end)
     }
 
     /// Returns the number of records, and about their bytes.
     pub(crate) fn size(&self) -> (u64, usize) {
         self.batches.iter().fold((0, 0), |(records, bytes), batch| {
-            let wanted = batch
-                .end_offset()
-                .min(self.high_watermark)
-                .saturating_sub(batch.base_offset().max(self.from));
+            let wanted =
+                batch.end_offset().min(self.readable_end).saturating_sub(batch.base_offset().max(self.from));
             let share =
                 u64::try_from(batch.bytes().len()).unwrap_or_default() * wanted / u64::from(batch.count());
             (records + wanted, bytes + usize::try_from(share).unwrap_or_default())
@@ -127,7 +168,7 @@ impl Indexed {
 
     /// Returns an empty page filled with the batch that has its first record, if this page has it and is still valid.
     pub(crate) fn continuing(&self, empty: &Page) -> Option<Page> {
-        let is_valid = self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.high_watermark;
+        let is_valid = self.leader_epoch == empty.leader_epoch && self.reach.end <= empty.readable_end;
         let batch = self.batches.iter().find(|batch| batch.end_offset() > empty.from)?;
         is_valid.then(|| Page { batches: vec![batch.clone()], ..empty.clone() })
     }
@@ -194,7 +235,8 @@ impl Pages {
         }
         // A batch from another broker shares its allocation with the whole response.
         let Ok(copy) = Batch::decode(Bytes::copy_from_slice(last.bytes())) else { return };
-        let rest = Page { from: page.from.max(last.base_offset()), batches: vec![copy], ..*page };
+        let rest =
+            Page { from: page.from.max(last.base_offset()), batches: vec![copy], aborted: vec![], ..*page };
         self.keep(place, &Arc::new(Indexed::from(rest)));
     }
 }
@@ -242,16 +284,9 @@ mod tests {
         }
         let (leader_epoch, replica) = (LeaderEpoch(1), BrokerId(1));
         let batches = vec![builder.build(from, leader_epoch, 0).unwrap()];
-        Page {
-            partition: 0,
-            from,
-            batches,
-            log_start: 0,
-            high_watermark: 9_000,
-            log_end: 9_000,
-            leader_epoch,
-            replica,
-        }
+        let head =
+            PageHead { from, high_watermark: 9_000, log_end: 9_000, leader_epoch, ..PageHead::default() };
+        Page::of(0, replica, head, batches)
     }
 
     #[test]

@@ -10,8 +10,8 @@ use crate::service::memory::no_memory;
 use crate::service::monitoring::own_load;
 use crate::service::page::Page;
 use bytes::Bytes;
-use pubsub_core::limits::{FORWARD_ANSWER_BYTES_MAX, POLL_BYTES_MAX};
-use pubsub_core::peer::{Fetch, FetchedPartition, PageHead, Request};
+use pubsub_core::limits::{PEER_RESPONSE_BYTES_MAX, POLL_BYTES_MAX};
+use pubsub_core::peer::{Fetch, FetchedPartition, Request};
 use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::link::write_head;
 use serde::Serialize;
@@ -22,7 +22,7 @@ impl Service {
     /// Returns the encoded response to another broker's request.
     pub(crate) async fn answer_peer(&self, request: Request, body: Bytes) -> Vec<u8> {
         let response = self.serve_peer(request, body).await.and_then(|response| match response.len() {
-            ..=FORWARD_ANSWER_BYTES_MAX => Ok(response),
+            ..=PEER_RESPONSE_BYTES_MAX => Ok(response),
             _ => Err(ServiceError::new(
                 ErrorCode::Internal,
                 "your request was forwarded to another broker, \
@@ -48,7 +48,8 @@ impl Service {
                 ok(results.into_iter().map(|result| result.map_err(|error| error.0)).collect::<Vec<_>>())
             }
             Request::ExportRecords(partition, from) => {
-                let reserved = self.memory.reserve(None, POLL_BYTES_MAX, Instant::now()).await;
+                let batch_bytes = self.read_bytes([partition]);
+                let reserved = self.memory.reserve(None, batch_bytes, POLL_BYTES_MAX, Instant::now()).await;
                 let (_lease, bytes_max) = reserved.ok_or_else(no_memory)?;
                 let (head, batches) = records::page(self, partition, from, bytes_max).await?;
                 [ok(head), batches].concat()
@@ -69,7 +70,9 @@ impl Service {
             Request::SearchTime(partition, offsets, query) => {
                 ok(self.search_time_here(partition, offsets, query).await?)
             }
+            Request::ListProducers(partition) => ok(self.producers_here(partition).await?),
             Request::ListEpochs(partition) => ok(self.epochs_here(partition).await?),
+            Request::ListOpenTransactions => ok(self.oldest_open_here()),
             Request::CountBytes(ranges, enough) => ok(self.count_bytes_here(ranges, enough).await?),
         })
     }
@@ -78,15 +81,14 @@ impl Service {
         // The link accounts for the response from the moment it is returned.
         let (_lease, bytes_max) = match fetch.bytes_max {
             0 => Default::default(),
-            wanted => self.memory.reserve(None, wanted, Instant::now()).await.ok_or_else(no_memory)?,
+            wanted => {
+                let batch_bytes = self.read_bytes(fetch.partitions.iter().map(|wanted| wanted.partition));
+                self.memory.reserve(None, batch_bytes, wanted, Instant::now()).await.ok_or_else(no_memory)?
+            }
         };
         let fetched = self.fetch_here(&Fetch { bytes_max, ..fetch }).await;
         let heads = fetched.iter().map(|(index, result)| {
-            let head = result.as_ref().map(|page| {
-                let Page { from, log_start, high_watermark, log_end, leader_epoch, .. } = *page;
-                PageHead { from, log_start, high_watermark, log_end, leader_epoch, bytes: page.bytes() }
-            });
-            (*index, head.map_err(|error| error.0.clone()))
+            (*index, result.as_ref().map(Page::head).map_err(|error| error.0.clone()))
         });
         let mut response = ok(heads.collect::<Vec<FetchedPartition>>());
         let pages = fetched.iter().filter_map(|(_, result)| result.as_ref().ok());

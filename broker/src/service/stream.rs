@@ -161,8 +161,7 @@ impl Follower {
         {
             return Err(beyond(&self.topic.name, page.partition, page.from, page.log_end));
         }
-        self.high_watermarks
-            .extend(filled.pages.iter().map(|(_, page)| (page.partition, page.high_watermark)));
+        self.high_watermarks.extend(filled.pages.iter().map(|(_, page)| (page.partition, page.readable_end)));
         Ok(Some(Event::Records(filled)))
     }
 
@@ -199,9 +198,10 @@ impl Follower {
             let found = match start {
                 Start::Earliest => Ok(0),
                 // Behind the end, a position would make its reader miss what comes.
-                Start::Offset(offset) if self.wanted.commits != Commits::Never => {
-                    service.find_offset(topic, partition, Start::Latest).await.map(|end| end.min(offset))
-                }
+                Start::Offset(offset) if self.wanted.commits != Commits::Never => service
+                    .end_of(topic, TopicPartition { topic: topic.id, partition })
+                    .await
+                    .map(|end| end.min(offset)),
                 Start::Latest | Start::Offset(_) | Start::Timestamp(_) => {
                     service.find_offset(topic, partition, start).await
                 }

@@ -11,8 +11,10 @@ use super::scan::Scan;
 use super::seal::StorageKey;
 use super::shared::Shared;
 use super::volume::Paths;
-use super::{keys, recover, schema};
+use super::{keys, recover, schema, transactions};
 use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::partition::TransactionBatch;
+use pubsub_core::record::transaction::Part;
 use pubsub_core::record::{Batch, RecordStart, ValueKind};
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::Value;
@@ -38,7 +40,7 @@ CREATE VIEW v_batches AS SELECT topic, "partition", b.value AS base_offset, b.va
     FROM chunk c CROSS JOIN json_each(batches(c.id)) b;
 CREATE VIEW v_records AS SELECT topic, "partition", r.value AS "offset", record(c.id, r.value, 0) AS timestamp_ms,
     strftime('%Y-%m-%dT%H:%M:%fZ', record(c.id, r.value, 0) / 1000.0, 'unixepoch') AS time,
-    record(c.id, r.value, 1) AS leader_epoch, r.value < high_watermark AS committed,
+    record(c.id, r.value, 1) AS leader_epoch, r.value < high_watermark AND NOT uncommitted(c.id, r.value) AS committed,
     CAST(record(c.id, r.value, 2) AS TEXT) AS key, CAST(record(c.id, r.value, 3) AS TEXT) AS headers,
     record(c.id, r.value, 4) AS kind,
     iif(record(c.id, r.value, 4) = 'json', CAST(record(c.id, r.value, 5) AS TEXT), record(c.id, r.value, 5)) AS value
@@ -90,6 +92,8 @@ struct Source {
     replicas: Vec<(String, TopicPartition)>,
     /// A batch belongs to the chunk in which it begins.
     chunks: Vec<(TopicPartition, Range<Offset>)>,
+    /// The offsets of open and aborted transactions' records, ascending.
+    uncommitted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
     loaded: Loaded,
 }
 
@@ -114,8 +118,8 @@ impl Inspector {
         let failed = |source| OpenError::sqlite(&path, source);
         let sql = schema::open_current(&path)?;
         let shared = recover::for_reading(paths, &sql, keys).map_err(failed)?;
-        let mut source =
-            Source { shared, sql, replicas: Vec::new(), chunks: Vec::new(), loaded: Loaded::default() };
+        let (replicas, chunks, uncommitted, loaded) = Default::default();
+        let mut source = Source { shared, sql, replicas, chunks, uncommitted, loaded };
         let views = Connection::open_in_memory().map_err(failed)?;
         source.describe(&views).map_err(|error| OpenError::of_store(&path, error))?;
         let source = Arc::new(Mutex::new(source));
@@ -206,6 +210,8 @@ impl Source {
                     bytes
                 ],
             )?;
+            let batches = transactions::stored(&self.sql, part.id)?;
+            self.uncommitted.insert(*at, uncommitted(&batches, part.high_watermark));
             let extents = catalog::extents(&self.sql, part.id, part.log_start..log.head_start(), usize::MAX)?;
             let in_head = log
                 .rows
@@ -288,7 +294,8 @@ impl Source {
         if !self.shared.sealer.can_open(row.seal) {
             return Ok(None);
         }
-        let dense = row.open(partition, &self.shared.sealer)?.dense();
+        let stored = row.open(partition, &self.shared.sealer)?;
+        let dense = if stored.is_marker() { Ok(Vec::new()) } else { stored.dense() };
         let base_offset = row.header.base;
         dense.map(Some).map_err(|error| StoreError::Corrupt {
             partition,
@@ -350,6 +357,13 @@ impl Source {
         }))
     }
 
+    fn is_uncommitted(&self, chunk: usize, offset: Offset) -> bool {
+        let ranges = &self.uncommitted[&self.chunks[chunk].0];
+        ranges
+            .get(ranges.partition_point(|range| range.end <= offset))
+            .is_some_and(|range| range.start <= offset)
+    }
+
     fn record_column(&mut self, chunk: usize, offset: Offset, column: i64) -> Result<Value, StoreError> {
         let (batch, start) = match self.load_records(chunk)?.get(&offset) {
             Some(Some(found)) => found,
@@ -372,6 +386,20 @@ impl Source {
     }
 }
 
+/// Returns the offsets of the batches that no marker below the high watermark commits.
+fn uncommitted(batches: &[TransactionBatch], high_watermark: Offset) -> Vec<Range<Offset>> {
+    let (mut commits, mut ranges) = (BTreeMap::new(), Vec::new());
+    for batch in batches.iter().rev().filter(|batch| batch.base_offset < high_watermark) {
+        if batch.part != Part::Records {
+            commits.insert(batch.producer.id, batch.part == Part::Commit);
+        } else if commits.get(&batch.producer.id) != Some(&true) {
+            ranges.push(batch.base_offset..batch.end_offset);
+        }
+    }
+    ranges.reverse();
+    ranges
+}
+
 /// Divides the offsets below `end` into ranges of about [`CHUNK_BYTES`], given the sizes of consecutive pieces.
 fn chunks(end: Offset, pieces: impl Iterator<Item = (Range<Offset>, u64)>) -> Vec<Range<Offset>> {
     let (mut bounds, mut pending) = (vec![0], 0);
@@ -390,11 +418,12 @@ fn define_functions(views: &Connection, source: &Arc<Mutex<Source>>) -> rusqlite
     fn list(offsets: impl Iterator<Item = Offset>) -> Value {
         Value::Text(serde_json::Value::from_iter(offsets).to_string())
     }
-    let functions: [(&str, i32, Function); 4] = [
+    let functions: [(&str, i32, Function); 5] = [
         ("batches", 1, |source, chunk, _, _| {
             source.load(chunk).map(|()| list(source.loaded.rows.iter().map(|row| row.header.base)))
         }),
         ("records", 1, |source, chunk, _, _| Ok(list(source.load_records(chunk)?.keys().copied()))),
+        ("uncommitted", 2, |source, chunk, offset, _| Ok(source.is_uncommitted(chunk, offset).into())),
         ("batch", 3, Source::batch_column),
         ("record", 3, Source::record_column),
     ];

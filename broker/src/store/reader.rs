@@ -8,6 +8,7 @@ use super::schema::open_reader;
 use super::shared::Shared;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::limits::STORE_READERS;
+use pubsub_core::partition::ReplicaView;
 use pubsub_core::record::{Batch, BatchError};
 use rusqlite::Connection;
 use std::ops::Range;
@@ -83,8 +84,9 @@ impl Readers {
         partition: TopicPartition,
         wanted: Range<Offset>,
         (bytes_max, form): (usize, Form),
+        view: Option<ReplicaView>,
     ) -> Result<Vec<Batch>, StoreError> {
-        let mut page = Page { partition, wanted, form, bytes_max, bytes: 0, batches: Vec::new() };
+        let mut page = Page { partition, wanted, form, view, bytes_max, bytes: 0, batches: Vec::new() };
         if let Some(rows) = self.few_head_rows(&page) {
             tokio::task::coop::consume_budget().await;
             let filled = page.add(&self.shared, &rows).map(drop);
@@ -115,6 +117,8 @@ struct Page {
     partition: TopicPartition,
     wanted: Range<Offset>,
     form: Form,
+    /// The batches that it hides are skipped.
+    view: Option<ReplicaView>,
     bytes_max: usize,
     bytes: usize,
     batches: Vec<Batch>,
@@ -124,6 +128,10 @@ impl Page {
     fn fill(&mut self, shared: &Shared, sql: &Connection) -> Result<(), StoreError> {
         let mut scan = Scan::new(shared, sql, self.partition, self.wanted.clone());
         loop {
+            if let Some(view) = &self.view {
+                // A run of aborted records may have any length, so it is not read.
+                scan.skip(|from| view.after_aborted(from));
+            }
             let space = (self.bytes_max - self.bytes) as u64;
             let rows = scan.next(space.min(STEP_BYTES_MAX), !self.batches.is_empty())?;
             if rows.is_empty() || !self.add(shared, &rows)? {
@@ -144,6 +152,9 @@ impl Page {
         for row in rows {
             let (partition, base_offset) = (self.partition, row.header.base);
             let stored = row.open(partition, &shared.sealer)?;
+            if self.view.as_ref().is_some_and(|view| view.hides(&stored)) {
+                continue;
+            }
             let corrupt =
                 |error: BatchError| StoreError::Corrupt { partition, base_offset, detail: error.to_string() };
             // Where compaction left nothing, there is no part, and the next record is looked for.

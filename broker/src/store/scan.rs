@@ -49,6 +49,11 @@ impl<'a> Scan<'a> {
         Ok(rows)
     }
 
+    /// Continues at the offset that `to` returns for the next one.
+    pub(super) fn skip(&mut self, to: impl FnOnce(Offset) -> Offset) {
+        self.wanted.start = to(self.wanted.start);
+    }
+
     fn truncations(&self) -> u64 {
         self.shared.truncations.load(Ordering::SeqCst)
     }

@@ -44,14 +44,14 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
                     is_in_sync: broker.image().is_some_and(|image| is_in_sync(&image, partition)),
                     timing,
                 };
-                let is_due = |(_, next): &(Timing, Next)| next.is_now(view.high_watermark, now);
+                let is_due = |(_, next): &(Timing, Next)| next.is_now(view.visible_end(), now);
                 if !due.get(&partition).is_none_or(is_due) || paused.contains_key(&partition) {
                     continue;
                 }
                 let began = Instant::now();
                 match compact(&broker.inner.store, partition, &view, now, COMPACTION_KEYS_MAX).await {
                     Ok(Some(clean)) => {
-                        due.insert(partition, (timing, Next::after(&clean, view.high_watermark, now)));
+                        due.insert(partition, (timing, Next::after(&clean, view.visible_end(), now)));
                     }
                     failed => {
                         tracing::debug!(%partition, error = failed.err().map(tracing::field::display), "a log could not be compacted");
@@ -105,20 +105,18 @@ enum Next {
 }
 
 impl Next {
-    fn after(clean: &Clean, high_watermark: Offset, now: Now) -> Self {
+    fn after(clean: &Clean, end: Offset, now: Now) -> Self {
         let due = Due::after(clean, now.timing);
         match now.ms.zip(now.timing.check_every_ms()) {
             Some((now, every)) => Self::At(now.saturating_add(every)),
             None if now.timing.lag_min_ms.is_some() => Self::At(0),
-            None => Self::Due(Due { end: due.end.max(high_watermark + 1), ..due }),
+            None => Self::Due(Due { end: due.end.max(end + 1), ..due }),
         }
     }
 
-    fn is_now(self, high_watermark: Offset, now: Now) -> bool {
+    fn is_now(self, end: Offset, now: Now) -> bool {
         match self {
-            Self::Due(due) => {
-                due.is_now(high_watermark, now) || (now.ms.is_some() && now.timing.lag_max_ms.is_some())
-            }
+            Self::Due(due) => due.is_now(end, now) || (now.ms.is_some() && now.timing.lag_max_ms.is_some()),
             Self::At(at) => now.ms.is_none_or(|now| now >= at),
         }
     }
@@ -127,7 +125,7 @@ impl Next {
 /// When it is worth while to go through a log again.
 #[derive(Clone, Copy)]
 struct Due {
-    /// From this high watermark on.
+    /// From this visible end on.
     end: Offset,
     /// Or once deletions have stayed for long enough, ms since 1970.
     settled_ms: i64,
@@ -151,7 +149,7 @@ impl Due {
     }
 }
 
-/// Compacts a log up to its high watermark, unless that is not due, in as many rounds of `keys_max` keys as that takes. Returns how
+/// Compacts a log up to its visible end, unless that is not due, in as many rounds of `keys_max` keys as that takes. Returns how
 /// far it is compacted then; `None` if the log changed meanwhile, and must be tried again.
 async fn compact(
     store: &Store,
@@ -161,11 +159,11 @@ async fn compact(
     keys_max: usize,
 ) -> Result<Option<Clean>, StoreError> {
     let (mut clean, remembered) = store.clean(partition).await?;
-    let Some(last) = view.high_watermark.checked_sub(1).filter(|_| view.high_watermark > view.log_start)
-    else {
+    let visible_end = view.visible_end();
+    let Some(last) = visible_end.checked_sub(1).filter(|_| visible_end > view.log_start) else {
         return Ok(Some(clean));
     };
-    let dirty = clean.end.clamp(view.log_start, view.high_watermark)..view.high_watermark;
+    let dirty = clean.end.clamp(view.log_start, visible_end)..visible_end;
     let end = match (now.timing.lag_min_ms, now.ms) {
         (None, _) => dirty.end,
         (Some(lag), Some(ms)) => first_after(store, partition, dirty.clone(), ms.saturating_sub(lag)).await?,
@@ -175,13 +173,14 @@ async fn compact(
         return Ok(Some(clean));
     }
     // The newest batch stays, so that whoever reads over a gap finds a record behind it.
-    let newest = store.read(partition, last, view.high_watermark, 1).await?;
+    let newest = store.read(partition, last, visible_end, 1).await?;
     let limit = newest.first().map_or(0, Batch::base_offset);
     loop {
         let fresh = clean.end.max(view.log_start)..end;
-        let (newest, learned) = learn(store, partition, fresh.clone(), keys_max).await?;
+        let (newest, learned) = learn(store, (partition, view), fresh.clone(), keys_max).await?;
         let range = view.log_start..learned.min(limit);
-        let Some(cleaner) = round(store, partition, range, (newest, &remembered), clean, now).await? else {
+        let Some(cleaner) = round(store, (partition, view), range, (newest, &remembered), clean, now).await?
+        else {
             return Ok(None);
         };
         clean = cleaner;
@@ -225,7 +224,7 @@ async fn is_overdue(
 /// Removes the records of a range that have a newer one. Returns as [`compact`].
 async fn round(
     store: &Store,
-    partition: TopicPartition,
+    (partition, view): (TopicPartition, &ReplicaView),
     range: std::ops::Range<Offset>,
     (newest, remembered): (Newest, &BTreeSet<Offset>),
     clean: Clean,
@@ -239,8 +238,8 @@ async fn round(
         let batches = store.read(partition, at, clean_end, STEP_BYTES).await?;
         let Some(end) = batches.last().map(Batch::end_offset) else { break };
         let (changes, returned) = aside(partition, batches, {
-            let remembered = remembered.clone();
-            move |batches| decide(way, &remembered, batches)
+            let (remembered, view) = (remembered.clone(), view.clone());
+            move |batches| decide(way, &remembered, &view, batches)
         })
         .await?;
         way = returned;
@@ -262,7 +261,7 @@ async fn round(
 /// Learns the newest record of each key in a part of the log, as far as there is room for keys, and returns how far that is.
 async fn learn(
     store: &Store,
-    partition: TopicPartition,
+    (partition, view): (TopicPartition, &ReplicaView),
     part: std::ops::Range<Offset>,
     keys_max: usize,
 ) -> Result<(Newest, Offset), StoreError> {
@@ -270,8 +269,9 @@ async fn learn(
     while at < part.end && newest.keys() < keys_max {
         let batches = store.read(partition, at, part.end, STEP_BYTES).await?;
         let Some(end) = batches.last().map(Batch::end_offset) else { break };
+        let view = view.clone();
         newest = aside(partition, batches, move |batches| {
-            batches.iter().try_for_each(|batch| newest.learn(batch)).map(|()| newest)
+            batches.iter().try_for_each(|batch| newest.learn(batch, view.is_aborted(batch))).map(|()| newest)
         })
         .await?;
         at = end;
@@ -294,12 +294,13 @@ async fn aside<T: Send + 'static>(
 fn decide(
     mut way: Compaction,
     remembered: &BTreeSet<Offset>,
+    view: &ReplicaView,
     batches: Vec<Batch>,
 ) -> Result<(Vec<Change>, Compaction), BatchError> {
     let mut changes: BTreeMap<Offset, Change> = BTreeMap::new();
     for old in batches {
         let (base_offset, before) = (old.base_offset(), way.gap().cloned());
-        match way.next(&old, remembered.contains(&base_offset))? {
+        match way.next(&old, remembered.contains(&base_offset), view.is_aborted(&old))? {
             Fate::Stays => {}
             Fate::Becomes(new) => drop(changes.insert(base_offset, Change { old, new: Some(new) })),
             Fate::Joins(grown) => {
@@ -321,7 +322,7 @@ mod tests {
     use crate::store::{Opened, StoreConfig, open};
     use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId};
     use pubsub_core::partition::Role;
-    use pubsub_core::partition::{ReplicaWrite, WriteId};
+    use pubsub_core::partition::{ReplicaWrite, TransactionsView, WriteId};
     use pubsub_core::record::{BatchBuilder, Producer, ValueKind};
     use std::path::Path;
     use uuid::Uuid;
@@ -377,6 +378,7 @@ mod tests {
             epoch_starts: Vec::new(),
             batches,
             forgotten: Vec::new(),
+            resolved: Vec::new(),
             leader_epoch: LeaderEpoch(1),
             log_start,
             log_end,
@@ -397,6 +399,7 @@ mod tests {
             acked_end: high_watermark,
             log_end: high_watermark,
             followers: BTreeMap::new(),
+            transactions: TransactionsView::default(),
         }
     }
 

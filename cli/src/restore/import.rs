@@ -69,8 +69,9 @@ impl Import<'_> {
         let mut first_end = None;
         for _ in 0..COMMIT_WAITS_MAX {
             let mut state = self.backup.export(self.topic, self.log.partition, Offset::MAX).await?;
-            // After a finished restore, producers may keep the log end ahead for ever.
-            if state.high_watermark >= state.log_end.min(*first_end.get_or_insert(state.log_end)) {
+            // After a finished restore, producers may keep the log end ahead for ever, as does a transaction's marker.
+            let enough = state.log_end.min(*first_end.get_or_insert(state.log_end)).min(self.log.end);
+            if state.high_watermark >= enough {
                 state.log_end = state.high_watermark;
                 return Ok(state);
             }
@@ -132,6 +133,11 @@ impl Import<'_> {
         let (mut batches, mut bytes, mut next) = (Vec::new(), 0, from);
         while let Some(batch) = file.next()? {
             let Some(batch) = self.within(batch, next..self.log.end)? else { continue };
+            // A large batch may fill a request by itself.
+            if batch.is_large() && !batches.is_empty() {
+                self.send(from..next, &std::mem::take(&mut batches)).await?;
+                (from, bytes) = (next, 0);
+            }
             (bytes, next) = (bytes + batch.bytes().len(), batch.end_offset());
             batches.push(batch);
             if bytes >= REQUEST_BYTES || batches.len() == IMPORT_BATCHES_MAX {

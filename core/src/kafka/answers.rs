@@ -2,13 +2,15 @@
 
 use super::codec::Writer;
 use super::{Api, Code};
+use crate::group::transactions::TRANSACTIONS_LEVEL;
 use crate::ids::Offset;
+use crate::isolation::Aborted;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// Writes which requests are understood.
-pub fn api_versions(to: &mut Writer, v: i16, code: Code) {
+/// Writes which requests are understood. With `has_transactions`, clients may use version 2 of the transaction protocol.
+pub fn api_versions(to: &mut Writer, v: i16, code: Code, has_transactions: bool) {
     to.i16(code as i16).list(&Api::ALL, |to, (api, oldest, newest, _)| {
         // Older clients built on librdkafka compress only where versions are named that nobody has to take any more; Kafka 4 names
         // them too.
@@ -18,7 +20,13 @@ pub fn api_versions(to: &mut Writer, v: i16, code: Code) {
     if v >= 1 {
         to.i32(0);
     }
-    to.tags();
+    let feature = |to: &mut Writer, first: i16| {
+        to.list(&["transaction.version"], |to, name| _ = to.string(name).i16(first).i16(2).tags());
+    };
+    // The supported range, the epoch of the finalized features, and those. Clients follow the broker with the highest epoch.
+    let fields: [&dyn Fn(&mut Writer); 3] =
+        [&|to| feature(to, 1), &|to| _ = to.i64(TRANSACTIONS_LEVEL.into()), &|to| feature(to, 2)];
+    to.tagged(&fields[..if has_transactions { 3 } else { 1 }]);
 }
 
 /// A broker that speaks Kafka's protocol.
@@ -214,6 +222,12 @@ pub struct Fetched {
     pub high_watermark: u64,
     /// The oldest record.
     pub log_start: u64,
+    /// Transactions below it are decided. Brokers that exchange this type have none.
+    #[serde(skip)]
+    pub last_stable: u64,
+    /// The aborted transactions among the batches; `None` for a consumer that reads them too.
+    #[serde(skip)]
+    pub aborted: Option<Vec<Aborted>>,
     /// Whole batches. Between brokers they follow behind.
     #[serde(skip)]
     pub batches: Vec<Bytes>,
@@ -238,11 +252,16 @@ pub fn fetch(to: &mut Writer, v: i16, code: Code, all: &[OfTopic<Fetched>]) {
         let known = |offset| matches!(fetched.code, Code::None | Code::OffsetOutOfRange).then_some(offset);
         to.i16(fetched.code as i16);
         optional_offset(to, known(fetched.high_watermark));
-        optional_offset(to, known(fetched.high_watermark));
+        optional_offset(to, known(fetched.last_stable));
         if v >= 5 {
             optional_offset(to, known(fetched.log_start));
         }
-        to.no_list();
+        match &fetched.aborted {
+            Some(all) => to.list(all, |to, aborted| {
+                to.i64(aborted.producer_id.cast_signed()).offset(aborted.first_offset).tags();
+            }),
+            None => to.no_list(),
+        };
         if v >= 11 {
             to.i32(-1);
         }
@@ -303,11 +322,6 @@ pub fn epoch_ends(to: &mut Writer, all: &[OfTopic<EpochEnd>]) {
         to.tags();
     });
     to.tags();
-}
-
-/// Writes a new producer's id, or why there is none.
-pub fn init_producer_id(to: &mut Writer, code: Code, id: i64) {
-    to.i32(0).i16(code as i16).i64(id).i16(if id < 0 { -1 } else { 0 }).tags();
 }
 
 /// Writes how somebody may say who he is.

@@ -2,6 +2,7 @@
 
 use super::codec::{Malformed, Reader};
 use super::repeats;
+use crate::isolation::Isolation;
 use crate::limits::{PARTITIONS_MAX, TOPIC_NAME_BYTES_MAX};
 use crate::record::timestamps::TimeQuery;
 use serde::{Deserialize, Serialize};
@@ -86,6 +87,8 @@ pub struct Fetch<'a> {
     pub bytes_min: i32,
     /// About so many bytes of everything.
     pub bytes_max: i32,
+    /// How far it reads.
+    pub isolation: Isolation,
     /// Whether the request lists only what has changed in a fetch session.
     pub is_incremental: bool,
     /// From where.
@@ -100,7 +103,7 @@ impl<'a> Fetch<'a> {
     pub fn read(from: &mut Reader<'a>, v: i16) -> Result<Self, Malformed> {
         let _replica = from.i32()?;
         let (wait_ms, bytes_min, bytes_max) = (from.i32()?, from.i32()?, from.i32()?);
-        let _isolation = from.i8()?;
+        let isolation = isolation(from)?;
         let (_session, session_epoch) = if v >= 7 { (from.i32()?, from.i32()?) } else { (0, -1) };
         // Epoch 0 asks for a new session, and −1 for none.
         let is_incremental = !matches!(session_epoch, -1 | 0);
@@ -117,7 +120,15 @@ impl<'a> Fetch<'a> {
             Ok((index, FetchFrom { leader_epoch, offset, bytes_max: from.i32()? }))
         };
         let topics = topics(from, partition, repeats::keep_last)?;
-        Ok(Self { wait_ms, bytes_min, bytes_max, is_incremental, topics })
+        Ok(Self { wait_ms, bytes_min, bytes_max, isolation, is_incremental, topics })
+    }
+}
+
+fn isolation(from: &mut Reader<'_>) -> Result<Isolation, Malformed> {
+    match from.i8()? {
+        0 => Ok(Isolation::ReadUncommitted),
+        1 => Ok(Isolation::ReadCommitted),
+        _ => Err(Malformed),
     }
 }
 
@@ -128,6 +139,8 @@ pub struct ListOffset {
     pub leader_epoch: i32,
     /// Milliseconds since 1970, or a negative number that stands for an [`OffsetSpec`].
     pub timestamp: i64,
+    /// Which end counts.
+    pub isolation: Isolation,
 }
 
 /// Which offset of a partition is wanted.
@@ -135,7 +148,7 @@ pub struct ListOffset {
 pub enum OffsetSpec {
     /// The log's start.
     Earliest,
-    /// The high watermark.
+    /// The high watermark, or the last stable offset.
     Latest,
     /// The last one in tiered storage, which Pubsub does not have.
     LatestTiered,
@@ -167,13 +180,11 @@ pub fn list_offsets<'a>(
     v: i16,
 ) -> Result<Vec<OfTopic<'a, Option<ListOffset>>>, Malformed> {
     let _replica = from.i32()?;
-    if v >= 2 {
-        let _isolation = from.i8()?;
-    }
+    let isolation = if v >= 2 { isolation(from)? } else { Isolation::ReadUncommitted };
     let partition = |from: &mut Reader<'a>| {
         let index = from.i32()?;
         let leader_epoch = if v >= 4 { from.i32()? } else { -1 };
-        Ok((index, Some(ListOffset { leader_epoch, timestamp: from.i64()? })))
+        Ok((index, Some(ListOffset { leader_epoch, timestamp: from.i64()?, isolation })))
     };
     topics(from, partition, |asked, _| *asked = None)
 }
@@ -238,14 +249,6 @@ pub fn metadata(from: &mut Reader<'_>, v: i16) -> Result<(WantedTopics, Metadata
         false => WantedTopics::Ids(repeats::unique(ids)),
     };
     Ok((wanted, options))
-}
-
-/// Reads the transactional id of an `InitProducerId` request.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn init_producer_id<'a>(from: &mut Reader<'a>) -> Result<Option<&'a str>, Malformed> {
-    from.nullable_string()
 }
 
 /// Reads the mechanism of a `SaslHandshake` request.

@@ -3,7 +3,7 @@
 use crate::cluster::control::ControlHandle;
 use crate::cluster::replicas::ReplicasHandle;
 use crate::peer::link::Links;
-use crate::store::{Form, Store};
+use crate::store::Store;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::work::dead_letters::{GROUP_HEADER, is_for_another_group};
@@ -57,19 +57,31 @@ pub(crate) async fn found_here(
     let until = Instant::now() + Duration::from_millis(look.wait_ms);
     let mut view = replicas.view(look.place)?;
     loop {
-        let (log_start, end) = {
-            let seen = view.borrow_and_update();
-            (seen.role == Role::Leader).then_some((seen.log_start, seen.high_watermark))?
-        };
+        let seen = Some(view.borrow_and_update().clone()).filter(|seen| seen.role == Role::Leader)?;
+        let (log_start, end, last_stable) = (seen.log_start, seen.visible_end(), seen.last_stable());
         let from = look.from.max(log_start);
         if from < end {
             // Thousands of groups may look at once. Whoever gets no turn in time asks again.
             let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn()).await.ok()?;
-            let limits = (WORK_LOOK_BYTES, Form::Plain);
-            let batches = store.read_as(look.place, from, end, limits).await.ok()?;
+            let batches = store.read_visible(look.place, &seen, from..end, WORK_LOOK_BYTES).await.ok()?;
             // What retention deleted meanwhile must not pass for what the filter left out.
-            let log_start = view.borrow().log_start;
-            return Some(Found { log_start, ..wanted(&batches, (from, end), look, &topic) });
+            let (log_start, leader_epoch) = {
+                let now = view.borrow();
+                (now.log_start, now.leader_epoch)
+            };
+            if batches.is_empty() && leader_epoch != seen.leader_epoch {
+                // The log may have been truncated.
+                return None;
+            }
+            let mut found = Found { log_start, ..wanted(&batches, (from, end), look, &topic) };
+            if !found.more || batches.is_empty() {
+                (found.next, found.more) = (last_stable, false);
+            }
+            return Some(found);
+        }
+        if from < last_stable {
+            // A queue moves past markers and aborted records at once, or their deletion would count as lost jobs.
+            return Some(Found { log_start, next: last_stable, ..Found::default() });
         }
         let changed = tokio::time::timeout_at(until, view.changed()).await;
         match changed {

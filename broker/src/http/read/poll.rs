@@ -141,7 +141,7 @@ pub(crate) fn write_polled(
             next_offset = record.offset + 1;
             count += 1;
         }
-        next.insert(page.partition, (next_offset, cursor.committed, page.high_watermark));
+        next.insert(page.partition, (next_offset, cursor.committed, page.readable_end));
     }
     out.push(b']');
     let lowest = next.first_key_value().map_or((0, -1, 0), |(_, standing)| *standing);
@@ -172,7 +172,7 @@ fn write_standing(out: &mut Vec<u8>, (next_offset, committed, high_watermark): (
 /// Returns the headers that describe the partition.
 pub(crate) fn page_headers(page: &Page) -> [(&'static str, HeaderValue); 3] {
     [
-        (HIGH_WATERMARK_HEADER, HeaderValue::from(page.high_watermark)),
+        (HIGH_WATERMARK_HEADER, HeaderValue::from(page.readable_end)),
         (LOG_END_HEADER, HeaderValue::from(page.log_end)),
         (LEADER_EPOCH_HEADER, HeaderValue::from(page.leader_epoch.0)),
     ]
@@ -204,7 +204,10 @@ mod tests {
             from,
             batches,
             log_start: 0,
-            high_watermark,
+            readable_end: high_watermark,
+            last_stable: 98,
+            high_watermark: 98,
+            aborted: vec![],
             log_end: 99,
             leader_epoch,
             replica: BrokerId(1),

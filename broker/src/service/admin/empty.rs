@@ -32,7 +32,7 @@ pub(super) async fn empty(
     let leaders: BTreeSet<_> = entry.partitions.iter().filter_map(|partition| partition.leader).collect();
     let asked = leaders.into_iter().map(async |leader| (leader, said(service, leader, id, entry).await));
     let said: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-    let whole = (0..).zip(&entry.partitions).map(|(index, partition)| {
+    let whole = (0..).zip(&entry.partitions).map(async |(index, partition)| {
         let silent = || {
             unavailable(format!(
                 "the leader of partition {index} of topic {name} cannot confirm right now that the partition \
@@ -45,11 +45,28 @@ pub(super) async fn empty(
             found.filter(|found| found.leads_in == Some(partition.leader_epoch)).ok_or_else(silent)?;
         match (found.log_start, found.log_end) {
             (Some(start), Some(end)) if start == end => Ok((leader, partition.leader_epoch)),
-            (Some(start), Some(end)) => Err(not_empty(name, index, end.saturating_sub(start))),
+            (Some(start), Some(end)) => {
+                let led = (leader, partition.leader_epoch);
+                let at = TopicPartition { topic: id, partition: index };
+                match found.high_watermark == Some(start) && is_all_hidden(service, at, led).await {
+                    true => Ok(led),
+                    false => Err(not_empty(name, index, end.saturating_sub(start))),
+                }
+            }
             _ => Err(silent()),
         }
     });
-    whole.collect()
+    join_all(whole).await.into_iter().collect()
+}
+
+/// Returns whether a leader confirms that its log has only markers and aborted records.
+async fn is_all_hidden(
+    service: &Service,
+    at: TopicPartition,
+    (leader, epoch): (BrokerId, LeaderEpoch),
+) -> bool {
+    let found = service.broker.ends().at_leader(leader, at).await;
+    found.is_some_and(|found| found.ends.leader_epoch == epoch && found.is_all_hidden())
 }
 
 /// Refuses a topic for which delayed records wait.

@@ -29,7 +29,8 @@ pub(crate) async fn export(
     cx.may_consume(name, None)?;
     allow_export(service).await?;
     let partition = service.user_topic(cx, name).await?.partition_or_only(partition, "query")?;
-    let reserved = service.memory.reserve(cx.connection.as_ref(), POLL_BYTES_MAX, Instant::now()).await;
+    let (connection, batch_bytes) = (cx.connection.as_ref(), service.read_bytes([partition]));
+    let reserved = service.memory.reserve(connection, batch_bytes, POLL_BYTES_MAX, Instant::now()).await;
     let (lease, bytes_max) = reserved.ok_or_else(no_memory)?;
     let page_of = async |replica| match replica == service.id {
         true => page(service, partition, from, bytes_max).await.map(|(head, body)| (head, body.into())),
@@ -53,15 +54,15 @@ pub(crate) async fn export(
     Err(corrupt)
 }
 
-/// Returns a page of this broker's replica.
+/// Returns a page of this broker's replica. Committed transactions become ordinary records, and the rest of transactions gaps.
 pub(crate) async fn page(
     service: &Service,
     partition: TopicPartition,
     from: Offset,
     bytes_max: usize,
 ) -> ServiceResult<(ExportHead, Vec<u8>)> {
-    let end = settled_view(service, partition).await?.high_watermark;
-    let mut batches = Vec::new();
+    let settled = settled_view(service, partition).await?;
+    let (end, mut batches) = (settled.visible_end(), Vec::new());
     if from < end {
         let read = service.broker.inner.store.read(partition, from, end, bytes_max).await;
         batches = read.map_err(|error| unreadable(&error))?;
@@ -70,14 +71,14 @@ pub(crate) async fn page(
     let view = local_view(service, partition)?;
     let next = batches.last().map_or(from.max(view.log_start), Batch::end_offset);
     let mut body = Vec::with_capacity(batches.iter().map(|batch| batch.bytes().len()).sum());
-    for batch in &batches {
-        let kept = batch.suffix(view.log_start);
+    for batch in batches.iter().filter(|batch| !settled.hides(batch)) {
+        let kept = batch.without_transaction().suffix(view.log_start);
         if let Some(kept) = kept.map_err(|error| internal("remove deleted records from a batch", &error))? {
             body.extend_from_slice(kept.without_producer().bytes());
         }
     }
-    let ReplicaView { log_start, high_watermark, log_end, .. } = view;
-    Ok((ExportHead { log_start, next, high_watermark, log_end }, body))
+    let ReplicaView { log_start, log_end, .. } = view;
+    Ok((ExportHead { log_start, next, high_watermark: view.visible_end(), log_end }, body))
 }
 
 /// Appends exported batches to a log that ends at `from`. Returns the partition and its new log end.

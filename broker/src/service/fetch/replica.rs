@@ -10,6 +10,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::isolation::{Aborted, Isolation};
 use pubsub_core::partition::{ReplicaView, Role};
 use pubsub_core::peer::{Fetch, FetchPartition};
 use pubsub_core::record::Batch;
@@ -25,31 +26,31 @@ impl Service {
         if fetch.newest {
             let reaches_end = |wanted: &&FetchPartition| {
                 let end = wanted.from.saturating_add(fetch.records_max.into());
-                self.broker.view(wanted.partition).is_some_and(|view| end >= view.borrow().high_watermark)
+                self.broker
+                    .view(wanted.partition)
+                    .is_some_and(|view| end >= fetch.readable_end(&view.borrow()))
             };
             let near_end = fetch.partitions.iter().filter(reaches_end);
             join_all(near_end.map(|wanted| self.broker.ends().catch_up(wanted.partition))).await;
         }
         if fetch.wait_ms > 0 {
-            self.await_change(&fetch.partitions, Duration::from_millis(fetch.wait_ms)).await;
+            self.await_change(fetch).await;
         }
         let (mut records, mut bytes) = (u64::from(fetch.records_max), fetch.bytes_max);
         let (began, mut fetched) = (Instant::now(), Vec::new());
         for (index, wanted) in fetch.partitions.iter().enumerate() {
-            let mut result = self.watermarks(wanted, fetch.exact).await;
+            let mut result = self.watermarks(wanted, fetch).await;
             if let Ok(page) = &mut result
                 && bytes > 0
-                && page.from < page.high_watermark
+                && page.from < page.readable_end
             {
-                let (at, bytes_max) = (wanted.partition, bytes.min(wanted.bytes_max));
-                let read = match fetch.exact {
-                    true => self.read_stored(at, page, bytes_max).await,
-                    false => self.read_plain(at, page, (records, bytes_max)).await,
-                };
+                let read = self
+                    .read_page(fetch, wanted.partition, page, (records, bytes.min(wanted.bytes_max)))
+                    .await;
                 let count = page.size().0.min(records);
                 self.broker.count_read(count);
                 (records, bytes) = (records - count, bytes.saturating_sub(page.bytes()));
-                result = read.map_err(|error| unreadable(&error)).and(result);
+                result = read.and(result);
             }
             fetched.push((index, result));
             if bytes < fetch.bytes_max && (records == 0 || bytes == 0 || began.elapsed() > FILL_TIME_MAX) {
@@ -59,18 +60,18 @@ impl Service {
         fetched
     }
 
-    /// Returns whether the replica here has a committed record at this offset.
-    pub(super) fn has_committed(&self, at: TopicPartition, offset: Offset) -> bool {
-        self.broker.view(at).is_some_and(|view| is_committed(&view.borrow(), offset))
+    /// Returns whether the replica here has a batch for an exact reader at this offset.
+    pub(super) fn has_readable(&self, at: TopicPartition, offset: Offset, isolation: Isolation) -> bool {
+        self.broker.view(at).is_some_and(|view| is_readable(&view.borrow(), offset, isolation))
     }
 
     /// Waits until a partition has records or another leader, or this broker stops.
-    async fn await_change(&self, partitions: &[FetchPartition], timeout: Duration) {
-        let changes = partitions.iter().map(async |wanted| {
+    async fn await_change(&self, fetch: &Fetch) {
+        let changes = fetch.partitions.iter().map(async |wanted| {
             let Some(mut view) = self.broker.view(wanted.partition) else { return };
             let leader_epoch = view.borrow().leader_epoch;
             let changed = view.wait_for(|seen| {
-                let has_records = seen.high_watermark > wanted.from.max(seen.log_start);
+                let has_records = fetch.readable_end(seen) > wanted.from.max(seen.log_start);
                 has_records || seen.role == Role::Offline || seen.leader_epoch != leader_epoch
             });
             // An error means that the replica was removed, which is a change too.
@@ -80,18 +81,18 @@ impl Service {
         tokio::select! {
             () = self.broker.stopping() => {}
             _ = changes.next() => {}
-            () = tokio::time::sleep(timeout) => {}
+            () = tokio::time::sleep(Duration::from_millis(fetch.wait_ms)) => {}
         }
     }
 
     /// Returns a page without records.
-    async fn watermarks(&self, wanted: &FetchPartition, exact: bool) -> ServiceResult<Page> {
-        let (at, from) = (wanted.partition, wanted.from);
+    async fn watermarks(&self, wanted: &FetchPartition, fetch: &Fetch) -> ServiceResult<Page> {
+        let (at, from, exact) = (wanted.partition, wanted.from, fetch.exact);
         let page = self.broker.view(at).and_then(|view| {
             let seen = view.borrow();
             let may_serve = match seen.role {
                 Role::Leader => true,
-                Role::Follower => !exact || is_committed(&seen, from),
+                Role::Follower => !exact || is_readable(&seen, from, fetch.isolation),
                 Role::Offline => false,
             };
             may_serve.then(|| Page {
@@ -99,7 +100,10 @@ impl Service {
                 from: from.max(seen.log_start),
                 batches: vec![],
                 log_start: seen.log_start,
+                readable_end: fetch.readable_end(&seen),
+                last_stable: seen.last_stable(),
                 high_watermark: seen.high_watermark,
+                aborted: vec![],
                 log_end: seen.log_end,
                 leader_epoch: seen.leader_epoch,
                 replica: self.id,
@@ -116,20 +120,41 @@ impl Service {
         }
     }
 
+    async fn read_page(
+        &self,
+        fetch: &Fetch,
+        at: TopicPartition,
+        page: &mut Page,
+        (records, bytes): (u64, usize),
+    ) -> ServiceResult<()> {
+        // A view knows the outcome of transactions only below its own end.
+        let view = self.broker.online_view(at).filter(|view| fetch.readable_end(view) >= page.readable_end);
+        let view = view.ok_or_else(|| nobody(at.partition))?;
+        let read = match fetch.exact {
+            true => self.read_stored(at, page, bytes).await,
+            false => self.read_plain((at, &view), page, (records, bytes)).await,
+        };
+        if fetch.exact && fetch.isolation == Isolation::ReadCommitted {
+            page.aborted = Aborted::among(&page.batches, |batch| view.is_aborted(batch));
+        }
+        read.map_err(|error| unreadable(&error))
+    }
+
     /// Fills a page with uncompressed batches.
     async fn read_plain(
         &self,
-        at: TopicPartition,
+        (at, view): (TopicPartition, &ReplicaView),
         page: &mut Page,
         (records, bytes): (u64, usize),
     ) -> Result<(), StoreError> {
         // Offsets count records, so that no more batches are read than a response can hold.
-        let end = page.from.saturating_add(records).min(page.high_watermark);
-        page.batches = self.broker.read(at, page.from, end, bytes).await?;
-        if page.is_empty() && end < page.high_watermark {
-            // Compaction removed them, and the next record may be far.
-            page.batches = self.broker.read(at, end, page.high_watermark, 1).await?;
-            page.from = page.batches.first().map_or(page.high_watermark, Batch::base_offset);
+        let (store, end) =
+            (&self.broker.inner.store, page.from.saturating_add(records).min(page.readable_end));
+        page.batches = store.read_visible(at, view, page.from..end, bytes).await?;
+        if page.is_empty() && end < page.readable_end {
+            // They were aborted, or compaction removed them, and the next record may be far.
+            page.batches = store.read_visible(at, view, end..page.readable_end, 1).await?;
+            page.from = page.batches.first().map_or(page.readable_end, Batch::base_offset);
         }
         Ok(())
     }
@@ -137,16 +162,17 @@ impl Service {
     /// Fills a page with batches as they are stored, without those that compaction has emptied: some clients never get past one.
     async fn read_stored(&self, at: TopicPartition, page: &mut Page, bytes: usize) -> Result<(), StoreError> {
         let mut from = page.from;
-        while page.batches.is_empty() && from < page.high_watermark {
-            let mut found = self.broker.inner.store.read(at, from, page.high_watermark, bytes).await?;
+        while page.batches.is_empty() && from < page.readable_end {
+            let mut found = self.broker.inner.store.read(at, from, page.readable_end, bytes).await?;
             let Some(end) = found.last().map(Batch::end_offset) else { break };
-            found.retain(|batch| !batch.is_gap() && batch.end_offset() <= page.high_watermark);
+            found.retain(|batch| !batch.is_gap() && batch.end_offset() <= page.readable_end);
             (from, page.batches) = (end, found);
         }
         Ok(())
     }
 }
 
-fn is_committed(view: &ReplicaView, offset: Offset) -> bool {
-    view.role != Role::Offline && (view.log_start..view.high_watermark).contains(&offset)
+fn is_readable(view: &ReplicaView, offset: Offset, isolation: Isolation) -> bool {
+    let end = isolation.end(view.high_watermark, view.last_stable());
+    view.role != Role::Offline && (view.log_start..end).contains(&offset)
 }

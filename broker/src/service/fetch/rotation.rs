@@ -88,14 +88,14 @@ impl Slot {
     }
 
     fn may_have_more(&self) -> bool {
-        let is_behind = |page: &Page| page.end().max(self.empty_below) < page.high_watermark;
+        let is_behind = |page: &Page| page.end().max(self.empty_below) < page.readable_end;
         self.is_open() && self.page.as_ref().is_none_or(is_behind)
     }
 
     /// Makes waits ignore the records that are committed now, and returns where those are that they did not ignore before.
     pub(super) fn skip_to_end(&mut self) -> Option<(BrokerId, TopicPartition, Range<Offset>)> {
         let page = self.page.as_ref()?;
-        let offsets = page.from.max(self.empty_below)..page.high_watermark;
+        let offsets = page.from.max(self.empty_below)..page.readable_end;
         self.empty_below = self.empty_below.max(offsets.end);
         (!offsets.is_empty()).then_some((page.replica, self.cursor.at, offsets))
     }
@@ -130,7 +130,7 @@ impl Space {
         slot.error = None;
         let (records, bytes) = more.size();
         if records == 0 {
-            slot.empty_below = more.high_watermark;
+            slot.empty_below = more.readable_end;
             more.batches.clear();
         }
         match &mut slot.page {
@@ -140,7 +140,8 @@ impl Space {
                     return;
                 }
                 page.batches.append(&mut more.batches);
-                page.high_watermark = page.high_watermark.max(more.high_watermark);
+                debug_assert!(more.aborted.is_empty(), "an exact page is read at once");
+                page.readable_end = page.readable_end.max(more.readable_end);
                 page.log_end = page.log_end.max(more.log_end);
             }
             page => *page = Some(more),
@@ -208,8 +209,7 @@ impl Reading<'_> {
             }
             if slots.iter().any(Slot::may_have_more) {
                 if reserves {
-                    let reserved =
-                        self.service.memory.reserve(self.cx.connection.as_ref(), self.bytes_max, until).await;
+                    let reserved = self.reserve(&slots, until).await;
                     filled.is_starved = reserved.is_none();
                     (filled.lease, filled.bytes_max) = reserved.unwrap_or_default();
                 }
@@ -239,6 +239,12 @@ impl Reading<'_> {
         }
         self.authorize(&mut slots);
         filled.with(slots)
+    }
+
+    async fn reserve(&self, slots: &[Slot], until: Instant) -> Option<(Lease, usize)> {
+        let unread = slots.iter().filter(|slot| slot.may_have_more()).map(|slot| slot.cursor.at);
+        let batch_bytes = self.service.read_bytes(unread);
+        self.service.memory.reserve(self.cx.connection.as_ref(), batch_bytes, self.bytes_max, until).await
     }
 
     /// Refuses the partitions that the caller may not read, or no longer, and those of deleted topics.
@@ -438,7 +444,7 @@ impl Reading<'_> {
             from: from(slot),
             bytes_max: slot.cursor.bytes_max,
         });
-        let (records_max, exact) = (self.records_max, self.exact);
+        let Self { records_max, exact, isolation, .. } = *self;
         Fetch {
             partitions: partitions.collect(),
             records_max,
@@ -446,6 +452,7 @@ impl Reading<'_> {
             wait_ms: 0,
             newest: false,
             exact,
+            isolation,
         }
     }
 

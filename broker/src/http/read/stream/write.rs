@@ -90,7 +90,7 @@ pub(super) fn records(
     let mut id = String::new();
     for (_, page) in pages {
         stream.skipped_to(page.partition, page.from);
-        stream.readable(page.partition, page.high_watermark);
+        stream.readable(page.partition, page.readable_end);
         for record in page.records() {
             let size = record.key.map_or(0, <[u8]>::len) + record.headers.len() + record.value.len();
             if count >= records_max || (count > 0 && out.len() + size > bytes_max) {
@@ -136,7 +136,10 @@ mod tests {
             from: 10,
             batches,
             log_start: 0,
-            high_watermark,
+            readable_end: high_watermark,
+            last_stable: 98,
+            high_watermark: 98,
+            aborted: vec![],
             log_end: 99,
             leader_epoch,
             replica,
