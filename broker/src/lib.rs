@@ -22,7 +22,7 @@ use auth::{Access, AccessConfig, AccessMode};
 use clap::Parser;
 use cluster::broker::{Broker, Found, Inner};
 use cluster::control::{ControlHandle, ControlParts, ControlTask, ToControl};
-use cluster::groups::Grave;
+
 use cluster::leave::Leave;
 use cluster::replicas::{ReplicasHandle, ReplicasParts, ReplicasTask};
 use cluster::watermarks::Ends;
@@ -311,14 +311,15 @@ impl Shared {
 fn spawn_background(
     running: &mut shutdown::Tasks,
     service: &Service,
-    graves: mpsc::Receiver<Grave>,
+    jobs: groups::Jobs,
     expires_groups: bool,
 ) {
     let broker = service.cluster_layer();
     if expires_groups {
         broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
     }
-    running.spawn("dead letters", |cancel| tasks::dead_letter::run(service.clone(), graves, cancel));
+    running.spawn("dead letters", |cancel| tasks::dead_letter::run(service.clone(), jobs.graves, cancel));
+    running.spawn("transactions", |cancel| tasks::transactions::run(service.clone(), jobs.decided, cancel));
     running.spawn("delayed records", |cancel| tasks::delay::run(service.clone(), cancel));
     running.spawn("topic names", |cancel| tasks::disk::name_topics(broker.clone(), cancel));
     running.spawn("handover", |cancel| handover::run(broker.clone(), cancel));
@@ -369,7 +370,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     let (control_task, control) = shared.control(&config, &listeners, opened.meta, opened.hard).await?;
     let (replicas_task, replicas) = shared.replicas(&control, &opened.store, opened.replicas);
     let (me, questions) = (shared.me, shared.links(&control));
-    let (groups_task, groups, graves) =
+    let (groups_task, groups, jobs) =
         groups::task(me, &control, &replicas, &opened.store, &questions, config.group_expiry_ms);
     let ends = Ends::new(me, control.images.clone(), replicas.clone(), questions.clone());
     let discovery = discovery::DiscoveryHandle::new(shared.endpoints.clone(), control.inbox.clone());
@@ -415,7 +416,7 @@ pub async fn start(config: Config) -> anyhow::Result<Running> {
     tasks.spawn("replicas", |cancel| replicas_task.run(cancel));
     tasks.spawn("groups", |cancel| groups_task.run(cancel));
     tasks.spawn("damage", |cancel| shared.mender(&control, &opened.store).run(opened.damaged, cancel));
-    spawn_background(&mut tasks, &service, graves, config.group_expiry_ms.is_some());
+    spawn_background(&mut tasks, &service, jobs, config.group_expiry_ms.is_some());
     if let Some(url) = config.discovery_url {
         let register = |cancel| discovery::register(discovery, shared.peers, url, announcement, cancel);
         tasks.spawn("discovery", register);

@@ -7,3 +7,4 @@ pub(crate) mod disk;
 pub(crate) mod lag;
 pub(crate) mod repair;
 pub(crate) mod retention;
+pub(crate) mod transactions;

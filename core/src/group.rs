@@ -12,12 +12,15 @@ mod positions;
 mod queue;
 pub mod records;
 pub mod stream;
+pub mod transactions;
 pub mod work;
 
 pub use crate::ids::Reader;
 use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::record::transaction::Marker;
 use kafka::{Annotation, MemberDetails, Operation, Outcome, Profile, Summary};
 use serde::{Deserialize, Serialize};
+use transactions::{InTransaction, TransactionError, TransactionalId};
 use work::{SettingsChange, WorkRequest, Worked, WorkingOn};
 
 /// What a member knows of its membership.
@@ -100,6 +103,9 @@ pub enum GroupRequest {
         /// Set by Kafka clients, from [`kafka::KAFKA_GROUPS_LEVEL`] on.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         annotation: Option<Annotation>,
+        /// The transaction whose marker decides about it. Only from [`transactions::TRANSACTIONS_LEVEL`] on.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        transaction: Option<InTransaction>,
     },
     /// Returns everything about one group.
     Describe {
@@ -148,6 +154,22 @@ pub enum GroupRequest {
         /// What to do.
         operation: Operation,
     },
+    /// A request about a transactional id. This and the following need [`transactions::TRANSACTIONS_LEVEL`].
+    Transaction {
+        /// Which.
+        id: TransactionalId,
+        /// What to do.
+        operation: transactions::Operation,
+    },
+    /// Returns the transactional ids that this coordinator has.
+    ListTransactions,
+    /// Commits or drops the offsets that a transaction has left pending.
+    EndOffsets {
+        /// In which group.
+        group: GroupId,
+        /// The transaction's outcome.
+        marker: Marker,
+    },
 }
 
 impl GroupRequest {
@@ -163,7 +185,13 @@ impl GroupRequest {
             Self::Kafka { operation, .. } => {
                 matches!(operation, Operation::Leave(_) | Operation::DeleteOffsets(_))
             }
-            Self::Join { .. } | Self::Describe { .. } | Self::List | Self::Work(_) => false,
+            Self::Join { .. }
+            | Self::Describe { .. }
+            | Self::List
+            | Self::Work(_)
+            | Self::Transaction { .. }
+            | Self::ListTransactions
+            | Self::EndOffsets { .. } => false,
         }
     }
 
@@ -177,8 +205,9 @@ impl GroupRequest {
             | Self::Delete { group }
             | Self::Reset { group, .. }
             | Self::Kafka { group, .. }
+            | Self::EndOffsets { group, .. }
             | Self::Configure { group, .. } => Some(group),
-            Self::Describe { .. } | Self::List => None,
+            Self::Describe { .. } | Self::List | Self::Transaction { .. } | Self::ListTransactions => None,
         }
     }
 
@@ -229,9 +258,19 @@ pub enum GroupReply {
         /// The result.
         outcome: Outcome,
     },
+    /// To `Transaction`.
+    Transaction {
+        /// The result.
+        outcome: transactions::Outcome,
+    },
+    /// To `ListTransactions`.
+    Transactions {
+        /// Each id with its state.
+        all: Vec<(TransactionalId, transactions::Description)>,
+    },
     /// To `Work`.
     Worked(Worked),
-    /// To `Leave`, `Delete`, `Reset` and `Configure`.
+    /// To `Leave`, `Delete`, `Reset`, `Configure` and `EndOffsets`.
     Done,
 }
 
@@ -254,6 +293,9 @@ pub struct GroupDescription {
     /// `None` without members, or from a coordinator of 0.2.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub summary: Option<Summary>,
+    /// Partitions in which an incomplete transaction has committed an offset.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending: Vec<(TopicId, u32)>,
 }
 
 /// One member of a group.
@@ -333,6 +375,12 @@ pub enum GroupError {
     /// A running member of the consumer protocol has this instance id.
     #[error("another member of the group has this instance id")]
     InstanceInUse,
+    /// A request about a transaction was refused.
+    #[error("{cause}")]
+    Transaction {
+        /// Why.
+        cause: TransactionError,
+    },
     /// Another broker coordinates (or none yet): try again.
     #[error("the group's coordinator is not available yet")]
     Unavailable,

@@ -17,6 +17,7 @@ mod leader;
 mod link;
 mod loads;
 mod log;
+mod outcome;
 mod producers;
 mod replica;
 mod retention;
@@ -28,6 +29,7 @@ mod tail;
 mod tests;
 mod throttle;
 mod timers;
+mod transactions;
 mod turns;
 mod writes;
 
@@ -38,6 +40,7 @@ use crate::limits::GROUPS_TOPIC;
 use crate::record::Batch;
 use crate::rules::Rules;
 pub use epochs::Epochs;
+pub use outcome::{AppendError, Appended};
 pub use producers::ProducerBatch;
 use replica::Replica;
 use serde::{Deserialize, Serialize};
@@ -45,6 +48,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 pub use step::{Action, Input};
 use timers::Timer;
+pub use transactions::{OpenTransaction, TransactionBatch, TransactionsView};
 
 /// The feature level from which records are deleted on request, so that a log can start inside a batch.
 pub const PURGE_LEVEL: u16 = 8;
@@ -97,6 +101,8 @@ pub struct StoredReplica {
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     /// What is remembered of idempotent producers' batches, in the order of the log.
     pub producers: Vec<ProducerBatch>,
+    /// What is remembered of transactions' batches, in the order of the log.
+    pub transactions: Vec<TransactionBatch>,
 }
 
 /// When a publisher is answered.
@@ -137,6 +143,8 @@ pub struct ReplicaWrite {
     pub batches: Vec<Batch>,
     /// Producers of whom everything below an offset is no longer remembered.
     pub forgotten: Vec<(uuid::Uuid, Offset)>,
+    /// Batches of transactions are remembered ([`TransactionBatch::of`]) until they are truncated, deleted or named here.
+    pub resolved: Vec<Offset>,
     /// Afterwards.
     pub leader_epoch: LeaderEpoch,
     /// Afterwards; whole batches below it are deleted.
@@ -159,84 +167,17 @@ impl ReplicaWrite {
             known.retain(|batch| batch.producer.id != *producer || batch.base_offset >= *below);
         }
     }
-}
 
-/// Where a publish ended up.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Appended {
-    /// Offset of the first record.
-    pub base_offset: Offset,
-    /// Timestamp given to the records, ms since 1970.
-    pub timestamp_ms: i64,
-    /// The leader's epoch.
-    pub leader_epoch: LeaderEpoch,
-    /// In-sync replicas at the time.
-    pub isr: Vec<BrokerId>,
-    /// An idempotent producer sent these records before, and this is where they were put then.
-    #[serde(default)]
-    pub duplicate: bool,
-}
-
-/// Why a publish was not acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[serde(tag = "error", rename_all = "snake_case")]
-pub enum AppendError {
-    /// Another broker leads (or none). Definite: nothing was written.
-    #[error("this broker does not lead the partition")]
-    NotLeader {
-        /// Who may.
-        leader: Option<BrokerId>,
-    },
-    /// Fewer live in-sync replicas than `min_isr`. Definite: nothing was written.
-    #[error("too few in-sync replicas are alive: the partition has {alive}, and min_isr requires {min_isr}")]
-    NotEnoughReplicas {
-        /// Live in-sync replicas.
-        alive: u32,
-        /// The topic's minimum.
-        min_isr: u32,
-    },
-    /// The log does not end where the publisher expects. Definite.
-    #[error("the log ends at {log_end}, not at the offset that the request expected")]
-    UnexpectedEnd {
-        /// Where it ends.
-        log_end: Offset,
-    },
-    /// An idempotent producer's records do not follow its last ones. Definite: nothing was written.
-    #[error("the records are out of order: the producer's next sequence is {expected}")]
-    OutOfOrder {
-        /// The sequence after the last one in the log; 4294967296 if this producer epoch has none left.
-        expected: u64,
-    },
-    /// A producer of this id and a higher epoch has taken over. Definite: nothing was written.
-    #[error("the producer was replaced by one with epoch {epoch}")]
-    ProducerFenced {
-        /// The higher epoch.
-        epoch: u16,
-    },
-    /// The log holds later records of an idempotent producer's epoch, and these are not among those that are remembered:
-    /// they were stored and forgotten, or the later ones overtook them. Nothing was written.
-    #[error(
-        "later records of this producer are already stored, so this request wrote nothing. Either an \
-         earlier attempt already stored these records, or a later batch overtook them and they were never \
-         stored. To prevent overtaking, wait until the first batch of each producer epoch is acknowledged \
-         before you send the second batch"
-    )]
-    Duplicate,
-    /// The storage takes no more. Definite.
-    #[error("the storage is full")]
-    StorageFull,
-    /// Leadership was lost after the append: the records may or may not be kept. Ambiguous.
-    #[error("leadership was lost before the records were committed; they may or may not be stored")]
-    Unknown,
-    /// The commit took longer than the publisher wanted to wait. Ambiguous. (Given by the shell.)
-    #[error("the records were not committed in time; they may still be committed")]
-    TimedOut,
-    /// Too much is waiting; come back later. Definite. (Given by the shell.)
-    #[error("too many records are waiting to be written")]
-    Overloaded,
-    /// As many delayed records wait as their leader keeps. Definite. (Given by the shell.)
-    #[error("too many delayed records are waiting")]
-    TooManyDelayed,
+    /// As [`Self::remember`], for transactions.
+    pub fn remember_transactions(&self, known: &mut Vec<TransactionBatch>) {
+        if self.delete || self.reset_to.is_some() {
+            known.clear();
+        }
+        known.retain(|batch| self.truncate_to.is_none_or(|end| batch.base_offset < end));
+        known.extend(self.batches.iter().filter_map(TransactionBatch::of));
+        known
+            .retain(|batch| batch.end_offset > self.log_start && !self.resolved.contains(&batch.base_offset));
+    }
 }
 
 /// What a replica is doing.
@@ -272,6 +213,9 @@ pub struct ReplicaView {
     pub log_end: Offset,
     /// On the leader: how far each other replica is proven to match.
     pub followers: BTreeMap<BrokerId, Option<Offset>>,
+    /// See [`ReplicaView::last_stable`] and [`ReplicaView::visible_end`].
+    #[serde(skip)]
+    pub transactions: TransactionsView,
 }
 
 /// All replicas of one broker.
@@ -410,7 +354,15 @@ impl Replicas {
 
     /// Returns what there is to see of one replica.
     pub fn view(&self, partition: TopicPartition) -> Option<ReplicaView> {
-        self.replicas.get(&partition).map(Replica::view)
+        self.replicas.get(&partition).map(|replica| replica.view(self.rules))
+    }
+
+    /// Returns the last batch of each producer that a replica remembers.
+    pub fn producers(&self, partition: TopicPartition) -> Vec<ProducerBatch> {
+        self.replicas
+            .get(&partition)
+            .map(|replica| replica.log.producers.newest().collect())
+            .unwrap_or_default()
     }
 
     /// Returns whether a partition may grow. Group state may use the reserve, so that consumers can drain a full cluster.
@@ -463,6 +415,9 @@ impl Replicas {
         actions.append(&mut self.out.writes);
         // Before publishers are told: who knows of a record can read it.
         for partition in std::mem::take(&mut self.seen) {
+            if let Some(replica) = self.replicas.get_mut(&partition) {
+                replica.log.advance_stable();
+            }
             actions.push(Action::Visible { partition, view: self.view(partition) });
         }
         actions.append(&mut self.out.rest);

@@ -81,6 +81,16 @@ pub enum Weakening {
     KeysTogether,
     /// Discovery's map replaces the known peers (`discovery_restart_empty`).
     DiscoveryReplaces,
+    /// Leaders append a transaction's records without checking that it is still open.
+    UnverifiedTransactions,
+    /// Leaders append a marker again, so that it ends the producer's next transaction.
+    RepeatedMarkers,
+    /// A coordinator writes markers before its decision is committed.
+    MarkersBeforeDecision,
+    /// Readers of committed records do not stop at open transactions.
+    StableAtHighWatermark,
+    /// A coordinator accepts requests of replaced producers.
+    UnfencedTransactions,
 }
 
 /// The rules that hold: all of them, unless a test has switched some off. Without the feature `weakened` none can be.

@@ -6,7 +6,7 @@ mod replay;
 mod task;
 mod topic;
 
-pub(crate) use task::{Grave, task};
+pub(crate) use task::{Decided, Grave, Jobs, task};
 pub(crate) use topic::coordinator;
 
 use crate::cluster::control::ControlHandle;
@@ -54,8 +54,8 @@ impl GroupsHandle {
     /// Asks the coordinator of a reader, wherever it is. Looks for it until shortly before `until`, so that a caller who waits no
     /// longer than that can tell a coordinator that was not found from one that did not respond.
     pub(crate) async fn ask(&self, request: GroupRequest, until: Instant) -> Answer {
-        if request == GroupRequest::List {
-            return self.list().await;
+        if is_list(&request) {
+            return self.list(&request).await;
         }
         let partition = partition_of(&reader_of(&request));
         self.ask_partition(partition, request, until).await
@@ -63,8 +63,8 @@ impl GroupsHandle {
 
     /// Answers as the coordinator of a partition led here.
     pub(crate) async fn here(&self, request: GroupRequest) -> Answer {
-        if request == GroupRequest::List {
-            return self.list_here().await;
+        if is_list(&request) {
+            return self.list_here(&request).await;
         }
         self.ask_here(partition_of(&reader_of(&request)), request).await
     }
@@ -83,24 +83,25 @@ impl GroupsHandle {
         image.map(|image| led_by(&image, self.me).into_keys().collect()).unwrap_or_default()
     }
 
-    async fn list_here(&self) -> Answer {
-        listed(self.coordinated().into_iter().map(|partition| self.ask_here(partition, GroupRequest::List)))
-            .await
+    async fn list_here(&self, request: &GroupRequest) -> Answer {
+        listed(
+            request,
+            self.coordinated().into_iter().map(|partition| self.ask_here(partition, request.clone())),
+        )
+        .await
     }
 
-    async fn list(&self) -> Answer {
+    async fn list(&self, request: &GroupRequest) -> Answer {
         let image = self.control.images.borrow().clone().ok_or(GroupError::Unavailable)?;
-        let Some((_, topic)) = groups_topic(&image) else {
-            return Ok(GroupReply::Listed { groups: vec![], active: vec![] });
-        };
+        let Some((_, topic)) = groups_topic(&image) else { return self.list_here(request).await };
         // A list without the groups of a partition that nobody leads would say that they are gone.
         let leaders: Option<BTreeSet<BrokerId>> =
             topic.partitions.iter().map(|partition| partition.leader).collect();
         let list = async |leader| match leader == self.me {
-            true => self.list_here().await,
-            false => self.remote(leader, &GroupRequest::List).await,
+            true => self.list_here(request).await,
+            false => self.remote(leader, request).await,
         };
-        listed(leaders.ok_or(GroupError::Unavailable)?.into_iter().map(list)).await
+        listed(request, leaders.ok_or(GroupError::Unavailable)?.into_iter().map(list)).await
     }
 
     async fn ask_here(&self, partition: u32, request: GroupRequest) -> Answer {
@@ -146,16 +147,30 @@ impl GroupsHandle {
     }
 }
 
+/// Returns whether a request goes to every coordinator.
+fn is_list(request: &GroupRequest) -> bool {
+    matches!(request, GroupRequest::List | GroupRequest::ListTransactions)
+}
+
 /// Merges the lists of several coordinators.
-async fn listed(lists: impl Iterator<Item = impl Future<Output = Answer>>) -> Answer {
-    let (mut names, mut all_active) = (BTreeSet::new(), Vec::new());
+async fn listed(request: &GroupRequest, lists: impl Iterator<Item = impl Future<Output = Answer>>) -> Answer {
+    let (mut names, mut all_active, mut transactions) = (BTreeSet::new(), Vec::new(), BTreeMap::new());
     for list in futures::future::try_join_all(lists).await? {
-        if let GroupReply::Listed { groups, active } = list {
-            names.extend(groups);
-            all_active.extend(active);
+        match list {
+            GroupReply::Listed { groups, active } => {
+                names.extend(groups);
+                all_active.extend(active);
+            }
+            GroupReply::Transactions { all } => transactions.extend(all),
+            _ => {}
         }
     }
-    Ok(GroupReply::Listed { groups: names.into_iter().collect(), active: all_active })
+    Ok(match request {
+        GroupRequest::ListTransactions => {
+            GroupReply::Transactions { all: transactions.into_iter().collect() }
+        }
+        _ => GroupReply::Listed { groups: names.into_iter().collect(), active: all_active },
+    })
 }
 
 /// Returns what is known of a request whose response was lost.
@@ -175,11 +190,13 @@ fn reader_of(request: &GroupRequest) -> Reader {
         GroupRequest::Leave { group, .. }
         | GroupRequest::Describe { group, .. }
         | GroupRequest::Kafka { group, .. }
+        | GroupRequest::Transaction { id: group, .. }
+        | GroupRequest::EndOffsets { group, .. }
         | GroupRequest::Delete { group }
         | GroupRequest::Configure { group, .. }
         | GroupRequest::Reset { group, .. } => Reader::Group(group.clone()),
         GroupRequest::Work(request) => Reader::Group(request.group.clone()),
         GroupRequest::Import { progress, .. } => progress.reader(),
-        GroupRequest::List => Reader::Anonymous,
+        GroupRequest::List | GroupRequest::ListTransactions => Reader::Anonymous,
     }
 }

@@ -10,8 +10,9 @@ use super::row::Row;
 use super::schema::OFFSET_END;
 use super::seal::Sealer;
 use super::transaction::{Draft, Transaction};
+use super::transactions;
 use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::partition::ReplicaWrite;
+use pubsub_core::partition::{ReplicaWrite, TransactionBatch};
 use pubsub_core::record::Producer;
 use rusqlite::{Connection, params};
 use std::sync::Arc;
@@ -21,13 +22,18 @@ use std::sync::Arc;
 pub(super) struct SealedWrite {
     pub(super) write: ReplicaWrite,
     pub(super) rows: Vec<(Row, Option<Producer>)>,
+    transactions: Vec<TransactionBatch>,
 }
 
 impl SealedWrite {
     pub(super) fn new(mut write: ReplicaWrite, sealer: &Sealer) -> Self {
         let batches = std::mem::take(&mut write.batches);
         let rows = batches.iter().map(|batch| (Row::new(write.partition, batch, sealer), batch.producer()));
-        Self { rows: rows.collect(), write }
+        Self {
+            rows: rows.collect(),
+            transactions: batches.iter().filter_map(TransactionBatch::of).collect(),
+            write,
+        }
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -83,6 +89,7 @@ impl SealedWrite {
                 &format!("log start {} outside [{log_start}, {log_end}]", write.log_start),
             );
         }
+        transactions::write(sql, (draft.part.id, log_start), write, &self.transactions)?;
         let ReplicaWrite { leader_epoch, log_start, high_watermark, .. } = *write;
         draft.part = Part { leader_epoch, log_start, high_watermark, is_unsaved: true, ..draft.part };
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start);
@@ -140,6 +147,7 @@ fn drop_log(sql: &Connection, part: i64) -> rusqlite::Result<()> {
         "DELETE FROM part WHERE id = ?1",
         "DELETE FROM epoch WHERE part = ?1",
         "DELETE FROM producer_batch WHERE part = ?1",
+        "DELETE FROM transaction_batch WHERE part = ?1",
         "DELETE FROM compaction WHERE part = ?1",
         "INSERT OR IGNORE INTO dropped(part) VALUES (?1)",
     ];

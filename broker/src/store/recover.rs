@@ -86,6 +86,7 @@ pub(super) fn replicas(shared: &Shared, sql: &Connection) -> Result<Vec<StoredRe
             high_watermark: log.part.high_watermark,
             epochs: epochs(&sql, log.part.id)?,
             producers: log.unsaved_producers().stored(&sql, log.part.id)?,
+            transactions: super::transactions::stored(&sql, log.part.id)?,
         })
     };
     let logs = shared.logs();

@@ -93,7 +93,7 @@ CREATE TABLE compaction(part INTEGER PRIMARY KEY, clean_end INTEGER NOT NULL, re
     settling_end INTEGER, settling_since INTEGER);
 ";
 
-/// The head and the catalog. Only run on a new file.
+/// The head, the catalog and transactions. Only run on a new file.
 const RECORDS_7: &str = "
 DROP TABLE batch;
 ALTER TABLE volume ADD COLUMN head INTEGER NOT NULL DEFAULT 0;
@@ -110,6 +110,8 @@ CREATE TABLE extent(part INTEGER NOT NULL, end_offset INTEGER NOT NULL, start_of
     first_row INTEGER NOT NULL, bytes INTEGER NOT NULL, min_ts INTEGER NOT NULL, max_ts INTEGER NOT NULL,
     producer_ts INTEGER NOT NULL, PRIMARY KEY(part, end_offset)) WITHOUT ROWID;
 CREATE INDEX extent_by_segment ON extent(segment);
+CREATE TABLE transaction_batch(part INTEGER NOT NULL, base_offset INTEGER NOT NULL, end_offset INTEGER NOT NULL,
+    pid INTEGER NOT NULL, pepoch INTEGER NOT NULL, kind INTEGER NOT NULL, PRIMARY KEY(part, base_offset)) WITHOUT ROWID;
 ";
 
 /// A segment. The broker finds batches by their ids alone; the columns `part` and `base_offset` are for the views.

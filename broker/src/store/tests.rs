@@ -12,6 +12,7 @@ mod queries;
 mod retention;
 mod sealed;
 mod segments;
+mod transactions;
 mod views;
 
 use super::*;
@@ -191,6 +192,7 @@ async fn a_synced_write_survives_a_crash() {
         high_watermark,
         epochs,
         producers: vec![],
+        transactions: vec![],
     };
     assert_eq!(again.replicas, [stored(A, 5, 2, vec![(LeaderEpoch(1), 0)]), stored(B, 1, 0, vec![])]);
     assert_eq!(again.hard.boot, 2);

@@ -9,14 +9,18 @@
 mod compaction;
 mod expiry;
 mod kafka;
+mod pending;
 mod places;
+mod replay;
 mod requests;
+mod transactions;
 mod work;
 
 use super::kafka::rebalance;
 use super::membership::Membership;
 use super::positions::Positions;
-use super::records::{self, Finished, Key, Position, Record};
+use super::records::{self, Record};
+use super::transactions::{Ending, TransactionalId, WAIT_MS};
 use super::work::{Burial, Found, Hopeless, Look};
 use super::{GroupError, GroupReply, GroupRequest, Reader};
 use crate::Mono;
@@ -24,6 +28,7 @@ use crate::control::Ticket;
 use crate::control::image::Image;
 use crate::ids::{GroupId, Offset, TopicId};
 use crate::limits::{GROUP_PARTITIONS, GROUP_SESSION_MS, INBOX_MAX};
+use crate::record::transaction::Marker;
 use crate::rules::{Rules, Weakening};
 use compaction::LogSize;
 pub use expiry::EXPIRY_LEVEL;
@@ -73,6 +78,13 @@ pub enum Input {
         /// How.
         burial: Burial,
     },
+    /// An [`Action::WriteMarkers`] ended: all markers are committed.
+    MarkersWritten {
+        /// As given.
+        id: TransactionalId,
+        /// As given.
+        marker: Marker,
+    },
     /// Time passes. To be given several times a second while [`Groups::is_timed`].
     Tick,
     /// The cluster's metadata has changed. To be given before the [`Input::Deleted`] of the same image.
@@ -105,6 +117,8 @@ pub enum Action {
     Look(Look),
     /// Copy a record to the topic of those that were given up; then give [`Input::Buried`].
     Bury(Hopeless),
+    /// Write a decided transaction's markers, retrying for as long as this machine lives; then give [`Input::MarkersWritten`].
+    WriteMarkers(Ending),
     /// An abandoned group was deleted; for the audit log.
     Expired(GroupId),
     /// The answer to a request.
@@ -140,6 +154,8 @@ struct Round {
     replies: Vec<Waiting>,
     /// Records to be set aside, once it is certain that they are marked so: nobody gets them again.
     hopeless: Vec<Hopeless>,
+    /// Transactions that its records decide.
+    endings: Vec<Ending>,
     /// Abandoned groups that its records delete.
     expired: Vec<GroupId>,
     /// Whether it is an append, and no mere proof.
@@ -158,6 +174,8 @@ pub struct Groups {
     positions: Positions,
     work: Work,
     expiry: expiry::Expiry,
+    transactions: transactions::Transactions,
+    pending: pending::PendingOffsets,
     /// Records that are not understood, as they are: a later version wrote them, and will want them back.
     foreign: BTreeMap<Vec<u8>, Vec<u8>>,
     log: LogSize,
@@ -185,79 +203,6 @@ impl Groups {
         self.rules.without(rule)
     }
 
-    /// Takes one committed record of the partition's log, oldest first. Records that are not understood are only kept:
-    /// a later version may have written them. `age_ms` says how long ago it was written, by the wall clock.
-    pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>, age_ms: u64) {
-        self.log.add(key, value);
-        self.foreign.remove(key);
-        let understood = match Key::parse(key) {
-            Some(Key::Barrier) => true,
-            Some(Key::Epochs) => match value.map(serde_json::from_slice::<u64>) {
-                Some(Ok(epochs)) => {
-                    self.epochs = self.epochs.max(epochs);
-                    true
-                }
-                Some(Err(_)) => false,
-                None => true,
-            },
-            Some(Key::Deliveries) => match value.map(serde_json::from_slice::<u64>).transpose() {
-                Ok(deliveries) => {
-                    self.work.number_after(deliveries.unwrap_or_default());
-                    true
-                }
-                Err(_) => false,
-            },
-            Some(Key::Group(group)) => self.replay_group(group, value),
-            Some(key @ (Key::Rebalance(_) | Key::Member(..))) => self.replay_rebalance(key, value),
-            Some(Key::Position(position)) => match value.map(serde_json::from_slice::<Finished>) {
-                Some(Ok(finished)) => self.positions.replay(position, Some(finished)),
-                Some(Err(_)) => false,
-                None => self.positions.replay(position, None),
-            },
-            Some(Key::Queue(group, topic, partition)) => {
-                match value.map(serde_json::from_slice).transpose() {
-                    Ok(changes) => {
-                        let done = self.work.replay((group.clone(), topic), partition, changes, age_ms);
-                        let finished = done.map(Finished::at);
-                        let position = Position(Reader::Group(group), topic, partition);
-                        finished.is_none_or(|finished| self.positions.replay(position, Some(finished)))
-                    }
-                    Err(_) => false,
-                }
-            }
-            Some(Key::Settings(group, topic)) => match value.map(serde_json::from_slice).transpose() {
-                Ok(settings) => {
-                    self.work.replay_settings((group, topic), settings);
-                    true
-                }
-                Err(_) => false,
-            },
-            Some(Key::IdleTime(group)) => {
-                let idle_ms = value.map(serde_json::from_slice).transpose();
-                idle_ms.map(|idle_ms| self.expiry.replay(group, idle_ms)).is_ok()
-            }
-            None => key.is_empty(),
-        };
-        if let (false, Some(value)) = (understood, value) {
-            self.foreign.insert(key.to_vec(), value.to_vec());
-        }
-    }
-
-    fn replay_group(&mut self, group: GroupId, value: Option<&[u8]>) -> bool {
-        match value.map(serde_json::from_slice::<Membership>) {
-            Some(Ok(membership)) => {
-                self.epochs = self.epochs.max(membership.epoch);
-                self.groups.insert(group, membership);
-                true
-            }
-            Some(Err(_)) => false,
-            None => {
-                self.groups.remove(&group);
-                true
-            }
-        }
-    }
-
     /// Numbers receipts from the wall clock on, unless the log has higher numbers.
     ///
     /// The log alone keeps them from repeating. The clock covers what it does not know: receipts of queues that an older broker
@@ -271,6 +216,8 @@ impl Groups {
     pub fn begin(&mut self, now: Mono) {
         self.swept = now;
         self.work.begin(now);
+        self.pending.begin(now);
+        self.next.endings = self.transactions.begin(now);
         self.rebalances.values_mut().for_each(|group| group.begin(now));
         self.log.opened(&self.snapshot(now));
         if !self.without(Weakening::SessionsOfBefore) {
@@ -294,6 +241,11 @@ impl Groups {
                 self.work(now, ticket, request);
                 self.serve(now, &of, &mut actions);
             }
+            Input::Request { ticket, request: GroupRequest::Transaction { id, operation } } => {
+                self.sweep(now);
+                self.transaction(now, (ticket, now + WAIT_MS), &id, operation);
+            }
+            Input::MarkersWritten { id, marker } => self.markers_written(now, (&id, marker), &mut actions),
             Input::Looked { look, found } => {
                 self.looked(&look, found.as_ref());
                 // Who could not tell is asked again when time has passed.
@@ -308,6 +260,7 @@ impl Groups {
             Input::Tick => {
                 self.serve_all(now, &mut actions);
                 self.expire_groups(now);
+                self.tick_transactions(now);
             }
             Input::Request { ticket, request } => {
                 self.sweep(now);
@@ -329,7 +282,9 @@ impl Groups {
             return;
         }
         self.note_queues(now);
-        if self.next.records.is_empty() && self.next.replies.is_empty() && self.next.hopeless.is_empty() {
+        self.next.records.extend(self.transactions.take_changes(now));
+        let Round { records, replies, hopeless, endings, .. } = &self.next;
+        if records.is_empty() && replies.is_empty() && hopeless.is_empty() && endings.is_empty() {
             return;
         }
         let mut round = std::mem::take(&mut self.next);
@@ -337,6 +292,9 @@ impl Groups {
         if self.without(Weakening::AnswerBeforeCommit) {
             let replies = std::mem::take(&mut round.replies).into_iter();
             actions.extend(replies.map(|waiting| waiting.answer(Ok(()))));
+        }
+        if self.without(Weakening::MarkersBeforeDecision) {
+            actions.extend(round.endings.drain(..).map(Action::WriteMarkers));
         }
         round.appends = !round.records.is_empty() || !snapshot.is_empty();
         actions.push(if round.appends {
@@ -357,6 +315,7 @@ impl Groups {
         if sure {
             actions.extend(round.replies.into_iter().map(|waiting| waiting.answer(Ok(()))));
             actions.extend(round.hopeless.into_iter().map(Action::Bury));
+            actions.extend(round.endings.into_iter().map(Action::WriteMarkers));
             actions.extend(round.expired.into_iter().map(Action::Expired));
             actions.extend(snapshot_at.map(|to| Action::Trim { to }));
             return;
@@ -373,6 +332,8 @@ impl Groups {
             let next = std::mem::take(&mut self.next).replies.into_iter();
             actions.extend(next.map(|waiting| waiting.answer(Err(GroupError::Unavailable))));
             actions.push(Action::Reload);
+        } else {
+            self.next.endings.extend(round.endings);
         }
     }
 
@@ -382,6 +343,8 @@ impl Groups {
             self.swept = now;
             self.groups.values_mut().for_each(|membership| membership.expire(now, &mut self.epochs));
             self.rebalances.values_mut().for_each(|group| group.expire(now));
+            self.transactions.expire(now);
+            self.next.records.extend(self.pending.expire(now));
             self.note_changes();
         }
     }

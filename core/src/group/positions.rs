@@ -34,13 +34,12 @@ impl Positions {
         self.finished.remove(position).map(|_| of_position(position, None))
     }
 
-    /// Takes a position from the log; returns that it was understood.
-    pub(super) fn replay(&mut self, position: Position, finished: Option<Finished>) -> bool {
+    /// Takes a position from the log.
+    pub(super) fn replay(&mut self, position: Position, finished: Option<Finished>) {
         match finished {
             Some(finished) => drop(self.finished.insert(position, finished)),
             None => drop(self.finished.remove(&position)),
         }
-        true
     }
 
     /// Returns all positions.

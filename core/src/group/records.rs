@@ -6,6 +6,8 @@
 //! `q/<group>/<topic id>/<partition>` holds what changed of the records that
 //! workers take one by one, and `s/<group>/<topic id>` how they do. `i/<group>` holds how long a group has been idle.
 //! Where members assign the work, `r/<group>` holds the generation, and `m/["<group>","<member>"]` one member.
+//! `t/<transactional id>` holds a producer and its transaction, `p/<producer id>/o/…` an offset that waits for a transaction's
+//! marker, and `e/<producer id>/<group>` the number of that producer's last transaction that ended in the group.
 //! A record without a value takes its key back. Members' sessions are not in it: a coordinator that takes over gives everybody a fresh one.
 
 use super::Reader;
@@ -13,8 +15,10 @@ use super::kafka::Annotation;
 
 use super::membership::Membership;
 use super::queue::Changes;
+use super::transactions::TransactionalId;
 use super::work::Settings;
 use crate::ids::{ConsumerId, GroupId, TopicId};
+use crate::record::transaction::TransactionNumber;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -47,6 +51,13 @@ impl Finished {
     }
 }
 
+/// An offset that was committed in a transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pending {
+    pub(super) number: TransactionNumber,
+    pub(super) finished: Finished,
+}
+
 /// What a key says that its record is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Key {
@@ -59,6 +70,10 @@ pub(super) enum Key {
     /// A group whose members assign, and one of its members.
     Rebalance(GroupId),
     Member(GroupId, ConsumerId),
+    Transaction(TransactionalId),
+    /// With the producer id.
+    Pending(Position, u64),
+    Ended(GroupId, u64),
     /// The highest epoch of any group so far.
     Epochs,
     /// The highest delivery number of any receipt so far.
@@ -86,17 +101,22 @@ impl Key {
             _ => {}
         }
         let (kind, rest) = text.split_once('/')?;
-        if kind == "g" {
-            return GroupId::try_from(rest).ok().map(Self::Group);
-        }
-        if kind == "i" {
-            return GroupId::try_from(rest).ok().map(Self::IdleTime);
-        }
-        if kind == "r" {
-            return GroupId::try_from(rest).ok().map(Self::Rebalance);
-        }
-        if kind == "m" {
-            return serde_json::from_str(rest).ok().map(|(group, member)| Self::Member(group, member));
+        match kind {
+            "g" => return GroupId::try_from(rest).ok().map(Self::Group),
+            "i" => return GroupId::try_from(rest).ok().map(Self::IdleTime),
+            "r" => return GroupId::try_from(rest).ok().map(Self::Rebalance),
+            "t" => return GroupId::try_from(rest).ok().map(Self::Transaction),
+            "m" => return serde_json::from_str(rest).ok().map(|(group, member)| Self::Member(group, member)),
+            "e" => {
+                let (producer_id, group) = rest.split_once('/')?;
+                return Some(Self::Ended(GroupId::try_from(group).ok()?, producer_id.parse().ok()?));
+            }
+            "p" => {
+                let (producer_id, position) = rest.split_once('/')?;
+                let Self::Position(position) = Self::parse(position.as_bytes())? else { return None };
+                return Some(Self::Pending(position, producer_id.parse().ok()?));
+            }
+            _ => {}
         }
         // Names may contain slashes, what follows them can't.
         if kind == "s" {
@@ -146,6 +166,22 @@ pub(super) fn of_position(position: &Position, finished: Option<&Finished>) -> R
         Reader::Anonymous => format!("a/{}/{partition}", topic.0),
     };
     (key.into_bytes(), finished.map(|finished| serde_json::to_vec(finished).expect("plain data")))
+}
+
+/// Returns the record of a transactional id, or the one that deletes it.
+pub(super) fn of_transaction(id: &TransactionalId, entry: Option<&impl Serialize>) -> Record {
+    (format!("t/{id}").into_bytes(), entry.map(|entry| serde_json::to_vec(entry).expect("plain data")))
+}
+
+/// Returns the record of a producer's pending offset, or the one that deletes it.
+pub(super) fn of_pending((position, producer_id): &(Position, u64), pending: Option<&Pending>) -> Record {
+    let key = [format!("p/{producer_id}/").into_bytes(), of_position(position, None).0].concat();
+    (key, pending.map(|pending| serde_json::to_vec(pending).expect("plain data")))
+}
+
+/// Returns the record of a producer's last transaction that ended in a group, or the one that deletes it.
+pub(super) fn of_ended((group, producer_id): &(GroupId, u64), number: Option<TransactionNumber>) -> Record {
+    (format!("e/{producer_id}/{group}").into_bytes(), number.map(|number| number.0.to_string().into_bytes()))
 }
 
 /// Returns the record of what changed in a queue, or the one that takes all of it back.
@@ -198,11 +234,14 @@ mod tests {
                 _ => Reader::Anonymous,
             };
             let position = Position(reader, TopicId(Uuid::from_u128(topic)), partition);
+            prop_assert_eq!(Key::parse(&of_pending(&(position.clone(), 7), None).0), Some(Key::Pending(position.clone(), 7)));
             prop_assert_eq!(Key::parse(&of_position(&position, None).0), Some(Key::Position(position)));
             let group = GroupId::try_from(name).unwrap();
             prop_assert_eq!(Key::parse(&of_group(&group, None).0), Some(Key::Group(group.clone())));
             prop_assert_eq!(Key::parse(&of_idle_time(&group, None).0), Some(Key::IdleTime(group.clone())));
             prop_assert_eq!(Key::parse(&of_rebalance(&group, None::<&()>).0), Some(Key::Rebalance(group.clone())));
+            prop_assert_eq!(Key::parse(&of_transaction(&group, None::<&()>).0), Some(Key::Transaction(group.clone())));
+            prop_assert_eq!(Key::parse(&of_ended(&(group.clone(), 7), None).0), Some(Key::Ended(group.clone(), 7)));
             let member = ConsumerId::try_from(group.as_str()).unwrap();
             prop_assert_eq!(Key::parse(&of_member(&group, &member, None::<&()>).0), Some(Key::Member(group.clone(), member)));
             let topic = TopicId(Uuid::from_u128(topic));

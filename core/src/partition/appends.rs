@@ -9,7 +9,6 @@ use crate::control::Ticket;
 use crate::ids::{LeaderEpoch, Offset, TopicPartition};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, GATHER_BYTES_MAX, TAILS_BYTES_MAX};
 use crate::record::{Batch, BatchBuilder, HEADER_BYTES};
-use crate::rules::Weakening;
 
 /// What waits for the next flush in one partition.
 #[derive(Debug, Default)]
@@ -164,13 +163,12 @@ impl Replicas {
         let Some(log) = self.replicas.get(&partition).map(|replica| &replica.log) else {
             return Decision::Refuse(AppendError::NotLeader { leader: None });
         };
-        let producer = append.batch.producer().filter(|_| !self.rules.without(Weakening::NoSequenceCheck));
-        match producer.map(|producer| log.producers.judge(producer, append.batch.count(), log.start)) {
-            Some(Verdict::Held { base_offset, timestamp_ms }) => {
+        match log.judge(&append.batch, self.rules) {
+            Verdict::Held { base_offset, timestamp_ms } => {
                 return Decision::Held { base_offset, timestamp_ms };
             }
-            Some(Verdict::Refused(error)) => return Decision::Refuse(error),
-            Some(Verdict::New) | None => {}
+            Verdict::Refused(error) => return Decision::Refuse(error),
+            Verdict::New => {}
         }
         let log_end = log.end + u64::try_from(grouped).unwrap_or(u64::MAX);
         match append.expected_offset {

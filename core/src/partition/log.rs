@@ -33,7 +33,7 @@ impl Log {
             stored.high_watermark.clamp(stored.log_start, stored.log_end.max(stored.log_start));
         let mut epochs = Epochs::new(stored.epochs);
         epochs.forget_below(stored.log_start);
-        Self {
+        let mut log = Self {
             leader_epoch: stored.leader_epoch,
             start: stored.log_start,
             end: stored.log_end,
@@ -42,9 +42,16 @@ impl Log {
             synced_end: stored.log_end,
             synced_start: stored.log_start,
             epochs,
-            producers: Producers::stored(stored.producers),
+            producers: Producers::stored(stored.producers, stored.transactions),
             unsynced: VecDeque::new(),
-        }
+        };
+        log.advance_stable();
+        log
+    }
+
+    /// Draws the consequences for transactions of a new high watermark or log start.
+    pub(super) fn advance_stable(&mut self) {
+        self.producers.transactions.advance(self.start..self.readable_end());
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -4,6 +4,7 @@
 //! What is remembered follows from the log alone: every replica enters a batch as it appends it, so a new leader knows
 //! what the old one knew of all that is committed. After KIP-98, but by count instead of by time: no clock decides.
 
+use super::transactions::{TransactionBatch, Transactions};
 use super::{AppendError, WriteId};
 use crate::ids::Offset;
 use crate::limits::{PRODUCER_BATCHES_MAX, PRODUCERS_MAX};
@@ -65,12 +66,14 @@ pub(super) struct Producers {
     by_last: BTreeMap<Offset, (Uuid, LastUse)>,
     /// A producer may have been forgotten, although there are fewer than [`PRODUCERS_MAX`].
     incomplete: bool,
+    /// Their transactions.
+    pub(super) transactions: Transactions,
 }
 
 impl Producers {
     /// Takes what was stored, in the order of the log.
-    pub(super) fn stored(batches: Vec<ProducerBatch>) -> Self {
-        let mut producers = Self::default();
+    pub(super) fn stored(batches: Vec<ProducerBatch>, transactions: Vec<TransactionBatch>) -> Self {
+        let mut producers = Self { transactions: Transactions::stored(transactions), ..Self::default() };
         for batch in batches {
             producers.push(batch, None);
         }
@@ -95,6 +98,9 @@ impl Producers {
         high_watermark: Offset,
         write: WriteId,
     ) -> Vec<(Uuid, Offset)> {
+        if let Some(batch) = TransactionBatch::of(batch) {
+            self.transactions.enter(batch);
+        }
         let Some(batch) = ProducerBatch::of(batch) else { return Vec::new() };
         self.push(batch, Some(write));
         let mut forgotten: Vec<_> = self.forget_old(batch.producer.id, high_watermark).into_iter().collect();
@@ -114,16 +120,35 @@ impl Producers {
         self.incomplete = true;
     }
 
-    /// Returns the last use of the producer that has been idle longest, if all its batches are committed.
+    pub(super) fn last(&self, id: Uuid) -> Option<&ProducerBatch> {
+        self.held.get(&id)?.back()
+    }
+
+    /// Iterates over the last batch of each producer.
+    pub(super) fn newest(&self) -> impl Iterator<Item = ProducerBatch> {
+        self.held.values().filter_map(VecDeque::back).copied()
+    }
+
+    /// Finds the producer that has been idle longest, if all its batches are committed. One with an open transaction is not idle.
+    fn find_idlest(&self, high_watermark: Offset) -> Option<(Offset, Uuid, LastUse)> {
+        let is_open = |id| {
+            let number = self.last(id).and_then(|batch| batch.producer.kafka_number());
+            number.is_some_and(|number| self.transactions.open(number).is_some())
+        };
+        let mut committed =
+            self.by_last.range(..high_watermark).map(|(last, (id, last_use))| (*last, *id, *last_use));
+        committed.find(|(_, id, _)| !is_open(*id))
+    }
+
+    /// Returns the last use of that producer.
     pub(super) fn idlest(&self, high_watermark: Offset) -> Option<LastUse> {
-        let (last, (_, last_use)) = self.by_last.first_key_value()?;
-        (*last < high_watermark).then_some(*last_use)
+        self.find_idlest(high_watermark).map(|(.., last_use)| last_use)
     }
 
     /// Forgets that producer. Returns it, and the offset below which its batches are to be removed from the disk.
     pub(super) fn forget_idlest(&mut self, high_watermark: Offset) -> Option<(Uuid, Offset)> {
-        self.idlest(high_watermark)?;
-        let (last, (id, _)) = self.by_last.pop_first()?;
+        let (last, id, _) = self.find_idlest(high_watermark)?;
+        self.by_last.remove(&last);
         self.held.remove(&id);
         self.incomplete = true;
         // No further: the same write may hold a later batch of that producer, which begins anew.
@@ -141,6 +166,7 @@ impl Producers {
 
     /// Forgets batches at and above the log's new end.
     pub(super) fn truncate(&mut self, to: Offset) {
+        self.transactions.truncate(to);
         for (_, (id, last_use)) in self.by_last.split_off(&to) {
             let Some(held) = self.held.get_mut(&id) else { continue };
             while held.pop_back_if(|batch| batch.base_offset >= to).is_some() {}
@@ -372,7 +398,7 @@ mod tests {
     #[test]
     fn what_is_stored_is_read_back() {
         let batches: Vec<_> = (0..3).map(|at| batch(producer(0, at), 1, at.into())).collect();
-        let producers = Producers::stored(batches.iter().filter_map(ProducerBatch::of).collect());
+        let producers = Producers::stored(batches.iter().filter_map(ProducerBatch::of).collect(), Vec::new());
         assert_eq!(producers.judge(producer(0, 3), 1, 0), Verdict::New);
         assert_eq!(producers.judge(producer(0, 1), 1, 0), held(1));
     }

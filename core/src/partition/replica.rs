@@ -3,6 +3,7 @@
 use super::leader::Leading;
 use super::log::Log;
 use super::{ReplicaView, Role};
+use crate::rules::{Rules, Weakening};
 
 /// One replica held by this broker.
 #[derive(Debug, Default)]
@@ -42,7 +43,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn view(&self) -> ReplicaView {
+    pub(super) fn view(&self, rules: Rules) -> ReplicaView {
         let (role, followers) = match &self.part {
             Duty::Offline => (Role::Offline, None),
             Duty::Follower => (Role::Follower, None),
@@ -59,6 +60,11 @@ impl Replica {
             acked_end: followers.map_or(high_watermark, |leading| high_watermark.max(leading.epoch_start)),
             log_end: self.log.end,
             followers: followers.into_iter().flat_map(|leading| leading.matches()).collect(),
+            transactions: self
+                .log
+                .producers
+                .transactions
+                .view(rules.without(Weakening::StableAtHighWatermark)),
         }
     }
 }

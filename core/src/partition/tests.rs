@@ -8,5 +8,6 @@ mod producers;
 mod random;
 mod rounds;
 mod scenarios;
+mod transactions;
 mod trims;
 mod world;

@@ -62,6 +62,7 @@ pub(super) fn blank(partition: TopicPartition) -> ReplicaWrite {
         epoch_starts: Vec::new(),
         batches: Vec::new(),
         forgotten: Vec::new(),
+        resolved: Vec::new(),
         leader_epoch: crate::ids::LeaderEpoch::default(),
         log_start: 0,
         log_end: 0,
@@ -82,6 +83,7 @@ impl Replicas {
         for (partition, write) in &mut staged {
             let Some(replica) = self.replicas.get_mut(partition).filter(|_| !write.delete) else { continue };
             let log = &mut replica.log;
+            write.resolved = log.producers.transactions.take_resolved();
             write.leader_epoch = log.leader_epoch;
             write.log_start = log.start;
             write.log_end = log.end;

@@ -16,6 +16,7 @@ use pubsub_core::control::image::Image;
 use pubsub_core::group::GroupRequest;
 use pubsub_core::group::coordinator::{Action, Groups, Input};
 use pubsub_core::group::records::Record;
+use pubsub_core::group::transactions::Ending;
 use pubsub_core::group::work::{Burial, Hopeless, Look};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
 use pubsub_core::limits::INBOX_MAX;
@@ -27,7 +28,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Pause before a partition that could not be replayed is read again.
@@ -47,6 +48,18 @@ pub(crate) struct Grave {
     pub(crate) reply: oneshot::Sender<Burial>,
 }
 
+/// A transaction whose markers are to be written, and who is told when they are.
+pub(crate) struct Decided {
+    pub(crate) ending: Ending,
+    pub(crate) reply: oneshot::Sender<()>,
+}
+
+/// What coordinators leave to background tasks, because it needs the service.
+pub(crate) struct Jobs {
+    pub(crate) graves: mpsc::Receiver<Grave>,
+    pub(crate) decided: mpsc::Receiver<Decided>,
+}
+
 /// One coordinated partition: while it is loaded, requests wait for it.
 enum Coordinated {
     Loading {
@@ -58,6 +71,8 @@ enum Coordinated {
     Ready {
         leader_epoch: LeaderEpoch,
         groups: Box<Groups>,
+        /// Stops the writing of markers when this entry ends.
+        life: DropGuard,
     },
 }
 
@@ -75,6 +90,7 @@ pub(crate) struct GroupsTask {
     started: Instant,
     looks: Looks,
     graves: mpsc::Sender<Grave>,
+    decided: mpsc::Sender<Decided>,
     expiry_ms: Option<u64>,
 }
 
@@ -86,9 +102,10 @@ pub(crate) fn task(
     store: &Store,
     questions: &Links,
     expiry_ms: Option<u64>,
-) -> (GroupsTask, GroupsHandle, mpsc::Receiver<Grave>) {
+) -> (GroupsTask, GroupsHandle, Jobs) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
     let (graves, to_bury) = mpsc::channel(GRAVES_MAX);
+    let (decided, to_complete) = mpsc::channel(INBOX_MAX);
     let looks = Looks {
         me,
         control: control.clone(),
@@ -111,9 +128,10 @@ pub(crate) fn task(
         started: Instant::now(),
         looks,
         graves,
+        decided,
         expiry_ms,
     };
-    (task, handle, to_bury)
+    (task, handle, Jobs { graves: to_bury, decided: to_complete })
 }
 
 impl GroupsTask {
@@ -266,7 +284,8 @@ impl GroupsTask {
         if let Some(limit_ms) = self.expiry_ms {
             groups.expire_after(now, limit_ms);
         }
-        let was = std::mem::replace(held, Coordinated::Ready { leader_epoch, groups });
+        let life = CancellationToken::new().drop_guard();
+        let was = std::mem::replace(held, Coordinated::Ready { leader_epoch, groups, life });
         self.tell_topics(partition);
         if let Coordinated::Loading { waiting, .. } = was {
             // Whoever gave up was told that nothing is known: what nobody waits for is not begun any more.
@@ -291,7 +310,8 @@ impl GroupsTask {
 
     fn step(&mut self, partition: u32, input: Input) {
         let now = self.now();
-        let Some(Coordinated::Ready { leader_epoch, groups }) = self.coordinated.get_mut(&partition) else {
+        let Some(Coordinated::Ready { leader_epoch, groups, .. }) = self.coordinated.get_mut(&partition)
+        else {
             return;
         };
         let leader_epoch = *leader_epoch;
@@ -305,6 +325,7 @@ impl GroupsTask {
                 Action::Confirm => self.confirm(partition, leader_epoch),
                 Action::Look(look) => self.look(partition, leader_epoch, look),
                 Action::Bury(hopeless) => self.bury(partition, leader_epoch, hopeless),
+                Action::WriteMarkers(ending) => self.write_markers(partition, ending),
                 Action::Expired(group) => tracing::info!(
                     principal = "system",
                     protocol = "internal",
@@ -383,6 +404,21 @@ impl GroupsTask {
             let burial = if sent.is_ok() { burial.await.unwrap_or(Burial::Later) } else { Burial::Later };
             ToGroups::Finished(partition, leader_epoch, Box::new(Input::Buried { hopeless, burial }), None)
         });
+    }
+
+    fn write_markers(&self, partition: u32, ending: Ending) {
+        let Some(Coordinated::Ready { leader_epoch, life, .. }) = self.coordinated.get(&partition) else {
+            return;
+        };
+        let written = Box::new(Input::MarkersWritten { id: ending.id.clone(), marker: ending.marker });
+        let finished = ToGroups::Finished(partition, *leader_epoch, written, None);
+        let (decided, to_self) = (self.decided.clone(), self.to_self.clone());
+        tokio::spawn(life.token().clone().run_until_cancelled_owned(async move {
+            let (reply, done) = oneshot::channel();
+            decided.send(Decided { ending, reply }).await.ok()?;
+            done.await.ok()?;
+            to_self.send(finished).await.ok()
+        }));
     }
 
     fn trim(&self, partition: u32, leader_epoch: LeaderEpoch, to: Offset) {

@@ -72,6 +72,8 @@ impl Groups {
         all.extend(self.positions.all());
         all.extend(self.work.all(now));
         all.extend(self.expiry.all());
+        all.extend(self.transactions.all(now));
+        all.extend(self.pending.all());
         all
     }
 }

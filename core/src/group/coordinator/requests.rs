@@ -69,18 +69,23 @@ impl Groups {
                 again,
                 instance,
                 annotation,
+                transaction,
             } => {
                 let (instance, is_kafka) = (instance.as_deref(), annotation.is_some());
                 let committer = Committer { consumer: consumer.as_ref(), instance, epoch, is_kafka };
-                let member_epoch = self.may_commit(now, &reader, committer, topic, partition)?;
-                let finished = Finished {
-                    offset,
-                    member_epoch,
-                    by: consumer,
-                    annotation: annotation.unwrap_or_default(),
+                let member_epoch = match transaction {
+                    Some(_) => self.may_commit_pending(now, &reader, committer, topic, partition)?,
+                    None => self.may_commit(now, &reader, committer, topic, partition)?,
                 };
-                self.commit(Position(reader, topic, partition), finished, again)
+                let (at, annotation) = (Position(reader, topic, partition), annotation.unwrap_or_default());
+                let finished = Finished { offset, member_epoch, by: consumer, annotation };
+                match transaction {
+                    Some(transaction) => self.commit_pending(at, finished, transaction),
+                    None => self.commit(at, finished, again),
+                }
             }
+            GroupRequest::EndOffsets { group, marker } => Ok(self.end_offsets(now, &group, marker)),
+            GroupRequest::ListTransactions => Ok(self.transactions.list(now)),
             GroupRequest::Describe { group, details } => self.describe(now, &group, details),
             GroupRequest::List => Ok(self.list(now)),
             GroupRequest::Delete { group } => self.delete(&group),
@@ -88,8 +93,8 @@ impl Groups {
             GroupRequest::Configure { group, topic, change } => self.configure(group, topic, change),
             GroupRequest::Import { topic, progress } => self.import(now, topic, &progress),
             GroupRequest::Kafka { group, operation } => self.kafka(now, &group, operation),
-            // It may have to wait: the machine treats it apart.
-            GroupRequest::Work(_) => Err(GroupError::Unavailable),
+            // They may have to wait: the machine treats them apart.
+            GroupRequest::Work(_) | GroupRequest::Transaction { .. } => Err(GroupError::Unavailable),
         }
     }
 
@@ -114,6 +119,7 @@ impl Groups {
         if let Reader::Group(group) = reader {
             self.leave_work(group, *topic, *partition)?;
         }
+        self.next.records.extend(self.pending.supersede(&at));
         self.next.records.push(self.positions.set(at, finished));
         Ok(GroupReply::Committed { offset })
     }
@@ -160,6 +166,25 @@ impl Groups {
         self.note_change(&group);
         let of = (joining.topic, Some(joining.consumer));
         Ok(self.joined(member_epoch, &Reader::Group(group), of, joined?))
+    }
+
+    /// As [`Self::may_commit`], in a transaction. Without member data, only its producer's epoch fences it.
+    fn may_commit_pending(
+        &mut self,
+        now: Mono,
+        reader: &Reader,
+        committer: Committer<'_>,
+        topic: TopicId,
+        partition: u32,
+    ) -> Result<u64, GroupError> {
+        if committer.consumer.is_none() && committer.epoch.is_none() {
+            return Ok(0);
+        }
+        match self.may_commit(now, reader, committer, topic, partition) {
+            // As in Kafka, the right generation is enough while the assignment is awaited.
+            Err(GroupError::Rebalancing) => Ok(0),
+            checked => checked,
+        }
     }
 
     /// Returns the epoch that a commit is made in.
@@ -209,7 +234,12 @@ impl Groups {
     }
 
     /// Gives up what is known of single records, for a group that commits in order from now on.
-    fn leave_work(&mut self, group: &GroupId, topic: TopicId, partition: u32) -> Result<(), GroupError> {
+    pub(super) fn leave_work(
+        &mut self,
+        group: &GroupId,
+        topic: TopicId,
+        partition: u32,
+    ) -> Result<(), GroupError> {
         if self.work.takes(group, topic) {
             return Err(GroupError::Works);
         }
@@ -218,7 +248,10 @@ impl Groups {
     }
 
     fn delete(&mut self, group: &GroupId) -> Result<GroupReply, GroupError> {
-        if self.summary(group).is_some() || self.work.is_in_use(group, None) {
+        if self.summary(group).is_some()
+            || self.work.is_in_use(group, None)
+            || !self.pending.of(group).is_empty()
+        {
             return Err(GroupError::NotEmpty);
         }
         let before = self.next.records.len();
@@ -256,6 +289,7 @@ impl Groups {
         self.next.records.extend(forgotten);
         for (topic, partition, offset) in positions {
             let position = Position(Reader::Group(group.clone()), topic, partition);
+            self.next.records.extend(self.pending.supersede(&position));
             let record = self.positions.set(position, Finished::at(offset));
             self.next.records.push(record);
         }
@@ -270,7 +304,8 @@ impl Groups {
             (None, None) => (0, Vec::new()),
         };
         let (committed, working_on) = (self.positions.of(group), self.work.describe(group));
-        if members.is_empty() && committed.is_empty() && working_on.is_empty() {
+        let pending = self.pending.of(group);
+        if members.is_empty() && committed.is_empty() && working_on.is_empty() && pending.is_empty() {
             return Err(GroupError::NotFound);
         }
         let annotated =
@@ -285,6 +320,7 @@ impl Groups {
             working_on,
             annotations,
             summary,
+            pending,
         }))
     }
 }

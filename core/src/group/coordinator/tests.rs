@@ -2,6 +2,7 @@
 mod expiry;
 mod jobs;
 mod random;
+mod transactions;
 mod work;
 
 use super::super::Held;
@@ -44,6 +45,7 @@ struct World {
     /// Where the log starts.
     start: usize,
     expired: Vec<GroupId>,
+    endings: Vec<Ending>,
 }
 
 impl World {
@@ -64,6 +66,7 @@ impl World {
                 Action::Confirm => actions.extend(self.groups.step(now, SETTLED)),
                 Action::Reply { result, .. } => answer = Some(result),
                 Action::Expired(group) => self.expired.push(group),
+                Action::WriteMarkers(ending) => self.endings.push(ending),
                 Action::Reload | Action::Look(_) | Action::Bury(_) => {
                     panic!("nothing failed, and nobody works")
                 }
@@ -160,6 +163,7 @@ fn commit(consumer: Option<&str>, member_epoch: Option<u64>, offset: i64) -> Gro
         again: false,
         instance: None,
         annotation: None,
+        transaction: None,
     }
 }
 
@@ -438,6 +442,7 @@ fn a_commit_that_was_under_way_for_long_does_not_undo_a_later_one() {
                 again: true,
                 instance: None,
                 annotation: None,
+                transaction: None,
             }
         }
         other => other,
@@ -472,6 +477,7 @@ fn a_log_is_cut_where_a_snapshot_of_all_that_is_true_begins() {
         again: false,
         instance: None,
         annotation: None,
+        transaction: None,
     };
     world.ask(0, position).unwrap();
     let commits = i64::try_from(3 * GROUP_LOG_SPARE_BYTES / GROUP_RECORD_FRAME_BYTES).unwrap();

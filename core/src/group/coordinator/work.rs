@@ -393,12 +393,12 @@ impl Groups {
     pub fn end(&mut self) -> Vec<Action> {
         let (_, waiting) = self.work.forget_topics(|_, _| true);
         let gone = |ticket| Action::Reply { ticket, result: Err(GroupError::Unavailable) };
-        waiting.into_iter().map(gone).collect()
+        waiting.into_iter().chain(self.transactions.end()).map(gone).collect()
     }
 
     /// Whether [`super::Input::Tick`] may have something to do.
     pub fn is_timed(&self) -> bool {
-        self.work.is_timed() || self.expiry.is_enabled()
+        self.work.is_timed() || self.expiry.is_enabled() || self.transactions.is_timed()
     }
 }
 

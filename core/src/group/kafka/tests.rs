@@ -91,6 +91,7 @@ impl World {
             again: false,
             instance: instance.flatten(),
             annotation: Some(Annotation { metadata: "note".to_owned(), leader_epoch: Some(3) }),
+            transaction: None,
         };
         self.ask(commit).map(drop)
     }

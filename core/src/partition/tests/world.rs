@@ -33,6 +33,7 @@ pub(super) struct Disk {
     pub(super) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(super) batches: Vec<Batch>,
     pub(super) producers: Vec<ProducerBatch>,
+    pub(super) transactions: Vec<crate::partition::TransactionBatch>,
 }
 
 impl Disk {
@@ -51,6 +52,7 @@ impl Disk {
             let producers = std::mem::take(&mut self.producers);
             *self = Self { log_start: to, producers, ..Self::default() };
         }
+        write.remember_transactions(&mut self.transactions);
         self.epochs.extend(&write.epoch_starts);
         for batch in &write.batches {
             let end = self.log_end();
@@ -239,6 +241,7 @@ impl World {
             high_watermark: disk.high_watermark,
             epochs: disk.epochs.clone(),
             producers: disk.producers.clone(),
+            transactions: disk.transactions.clone(),
         });
         let config = ReplicasConfig { me: BrokerId(id), run_id: run, timeout_scale: 1, rules };
         let mut machine = Replicas::new(now, config, stored.collect());

@@ -164,8 +164,16 @@ pub(super) fn apply(state: &mut State, write: &ReplicaWrite) {
     batches.extend(write.batches.iter().cloned());
     batches.retain(|batch| batch.end_offset() > log_start);
     write.remember(&mut producers);
-    let replica =
-        StoredReplica { partition, leader_epoch, log_start, log_end, high_watermark, epochs, producers };
+    let replica = StoredReplica {
+        partition,
+        leader_epoch,
+        log_start,
+        log_end,
+        high_watermark,
+        epochs,
+        producers,
+        transactions: Vec::new(),
+    };
     state.insert(partition, (replica, batches));
 }
 

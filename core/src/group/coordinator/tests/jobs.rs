@@ -158,7 +158,7 @@ impl Site {
                         self.dead.push(hopeless.clone());
                         inputs.push(Input::Buried { hopeless, burial: Burial::Done });
                     }
-                    Action::Trim { .. } | Action::Reload | Action::Expired(_) => {
+                    Action::Trim { .. } | Action::Reload | Action::Expired(_) | Action::WriteMarkers(_) => {
                         panic!("no append failed, and none was cut")
                     }
                 }

@@ -2,6 +2,7 @@
 //! know it, appends of unknown outcome. Every step is checked, and every rule is missed when it is switched off.
 
 use super::*;
+use crate::group::records::{Finished, Key};
 use crate::rules::Rules;
 
 const PARTITIONS: u32 = 3;
@@ -99,7 +100,9 @@ impl Life {
                     answer = result;
                     continue;
                 }
-                Action::Look(_) | Action::Bury(_) => return Err("nobody works".to_owned()),
+                Action::Look(_) | Action::Bury(_) | Action::WriteMarkers(_) => {
+                    return Err("nobody works".to_owned());
+                }
                 Action::Expired(_) => return Err("expiry is disabled".to_owned()),
                 Action::Reload => {
                     // Only who leads can write the barrier.
@@ -205,6 +208,7 @@ impl Life {
             again: false,
             instance: None,
             annotation: None,
+            transaction: None,
         };
         match self.ask(commit)? {
             Ok(_) => {

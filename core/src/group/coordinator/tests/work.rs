@@ -111,7 +111,9 @@ impl Shop {
                         }
                         inputs.push(Input::Buried { hopeless, burial });
                     }
-                    Action::Expired(_) => panic!("expiry is disabled"),
+                    Action::Expired(_) | Action::WriteMarkers(_) => {
+                        panic!("there is no expiry and no transaction")
+                    }
                     Action::Reload => {
                         for action in self.groups.end() {
                             let Action::Reply { ticket, result } = action else { panic!("{action:?}") };

@@ -1,0 +1,34 @@
+//! The rows of transactions follow the log.
+
+use super::*;
+use pubsub_core::record::transaction::{Marker, ProducerEpoch};
+
+fn marker(offset: Offset) -> Batch {
+    let producer = ProducerEpoch { id: u64::MAX >> 1, epoch: 3 };
+    Marker { producer, commits: offset.is_multiple_of(2), number: None }.batch(0).placed(
+        offset,
+        LeaderEpoch(1),
+        0,
+    )
+}
+
+#[tokio::test]
+async fn rows_of_transactions_are_added_resolved_truncated_trimmed_and_reset_as_the_core_expects() {
+    let (dir, mut expected) = (TempDir::new().unwrap(), Vec::new());
+    let writes = [
+        append(A, 0, (0..6).map(marker).collect()),
+        ReplicaWrite { resolved: vec![2], ..bare(A, 0, 6) },
+        ReplicaWrite { truncate_to: Some(4), ..append(A, 0, vec![batch(4, 1, 1), marker(5)]) },
+        bare(A, 1, 6),
+        ReplicaWrite { reset_to: Some(9), ..append(A, 9, vec![marker(9)]) },
+    ];
+    for (next, rows) in writes.into_iter().zip([6, 5, 4, 3, 1]) {
+        next.remember_transactions(&mut expected);
+        let opened = open(config(dir.path())).unwrap();
+        write(&opened.store, vec![next]).await.unwrap();
+        close(opened).await;
+        let opened = open(config(dir.path())).unwrap();
+        assert_eq!((&opened.replicas[0].transactions, expected.len()), (&expected, rows));
+        close(opened).await;
+    }
+}

@@ -1,0 +1,67 @@
+//! What is remembered of transactions: a row for each of their batches that still matters.
+
+use super::numbers::{integer, unsigned};
+use super::schema::OFFSET_END;
+use pubsub_core::ids::Offset;
+use pubsub_core::partition::{ReplicaWrite, TransactionBatch};
+use pubsub_core::record::transaction::{Part, ProducerEpoch};
+use rusqlite::{Connection, params};
+
+/// By their number in the column `kind`.
+const PARTS: [Part; 3] = [Part::Records, Part::Commit, Part::Abort];
+
+/// Applies a write, which appends the batches `added`, to a log that started at `log_start`.
+pub(super) fn write(
+    sql: &Connection,
+    (part, log_start): (i64, Offset),
+    write: &ReplicaWrite,
+    added: &[TransactionBatch],
+) -> rusqlite::Result<()> {
+    if let Some(end) = write.truncate_to {
+        sql.prepare_cached("DELETE FROM transaction_batch WHERE part = ?1 AND base_offset >= ?2")?
+            .execute([part, integer(end.min(OFFSET_END))])?;
+    }
+    for batch in added {
+        let kind = (0..).zip(PARTS).find_map(|(kind, part)| (part == batch.part).then_some(kind));
+        sql.prepare_cached("INSERT INTO transaction_batch VALUES (?1, ?2, ?3, ?4, ?5, ?6)")?.execute(
+            params![
+                part,
+                integer(batch.base_offset),
+                integer(batch.end_offset),
+                batch.producer.id.cast_signed(),
+                batch.producer.epoch,
+                kind,
+            ],
+        )?;
+    }
+    for offset in &write.resolved {
+        sql.prepare_cached("DELETE FROM transaction_batch WHERE part = ?1 AND base_offset = ?2")?
+            .execute([part, integer(*offset)])?;
+    }
+    if write.log_start > log_start {
+        sql.prepare_cached(
+            "DELETE FROM transaction_batch WHERE part = ?1 AND base_offset < ?2 AND end_offset <= ?2",
+        )?
+        .execute([part, integer(write.log_start)])?;
+    }
+    Ok(())
+}
+
+/// Returns the rows of a replica, in the order of the log.
+pub(super) fn stored(sql: &Connection, part: i64) -> rusqlite::Result<Vec<TransactionBatch>> {
+    let mut statement = sql.prepare_cached(
+        "SELECT base_offset, end_offset, pid, pepoch, kind FROM transaction_batch WHERE part = ?1 ORDER BY base_offset",
+    )?;
+    let rows = statement.query_map([part], |row| {
+        let kind: u8 = row.get(4)?;
+        Ok(TransactionBatch {
+            producer: ProducerEpoch { id: row.get::<_, i64>(2)?.cast_unsigned(), epoch: row.get(3)? },
+            part: *PARTS
+                .get(usize::from(kind))
+                .ok_or(rusqlite::Error::IntegralValueOutOfRange(4, kind.into()))?,
+            base_offset: unsigned(row, 0)?,
+            end_offset: unsigned(row, 1)?,
+        })
+    })?;
+    rows.collect()
+}

@@ -1,0 +1,62 @@
+//! Reading a coordinator's state back from its log.
+
+use super::Groups;
+use crate::group::Reader;
+use crate::group::membership::Membership;
+use crate::group::records::{Finished, Key, Position};
+use crate::ids::GroupId;
+use serde::de::DeserializeOwned;
+
+/// Passes a record's value on, and returns whether it was understood.
+fn parsed<T: DeserializeOwned>(value: Option<&[u8]>, take: impl FnOnce(Option<T>)) -> bool {
+    value.map(serde_json::from_slice).transpose().map(take).is_ok()
+}
+
+impl Groups {
+    /// Takes one committed record of the partition's log, oldest first. Records that are not understood are only kept:
+    /// a later version may have written them. `age_ms` says how long ago it was written, by the wall clock.
+    pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>, age_ms: u64) {
+        self.log.add(key, value);
+        self.foreign.remove(key);
+        let understood = Key::parse(key).map_or(key.is_empty(), |key| self.replay_known(key, value, age_ms));
+        if let (false, Some(value)) = (understood, value) {
+            self.foreign.insert(key.to_vec(), value.to_vec());
+        }
+    }
+
+    fn replay_known(&mut self, key: Key, value: Option<&[u8]>, age_ms: u64) -> bool {
+        match key {
+            Key::Barrier => true,
+            Key::Epochs => parsed(value, |epochs| self.epochs = self.epochs.max(epochs.unwrap_or_default())),
+            Key::Deliveries => parsed(value, |number| self.work.number_after(number.unwrap_or_default())),
+            Key::Group(group) => parsed(value, |membership| self.replay_group(group, membership)),
+            Key::Rebalance(_) | Key::Member(..) => self.replay_rebalance(key, value),
+            Key::Position(position) => parsed(value, |finished| self.positions.replay(position, finished)),
+            Key::Queue(group, topic, partition) => parsed(value, |changes| {
+                if let Some(done) = self.work.replay((group.clone(), topic), partition, changes, age_ms) {
+                    self.positions
+                        .replay(Position(Reader::Group(group), topic, partition), Some(Finished::at(done)));
+                }
+            }),
+            Key::Settings(group, topic) => {
+                parsed(value, |settings| self.work.replay_settings((group, topic), settings))
+            }
+            Key::IdleTime(group) => parsed(value, |idle_ms| self.expiry.replay(group, idle_ms)),
+            Key::Transaction(id) => parsed(value, |entry| self.transactions.replay(id, entry, age_ms)),
+            Key::Pending(position, id) => {
+                parsed(value, |pending| self.pending.replay((position, id), pending))
+            }
+            Key::Ended(group, id) => parsed(value, |number| self.pending.replay_ended((group, id), number)),
+        }
+    }
+
+    fn replay_group(&mut self, group: GroupId, membership: Option<Membership>) {
+        match membership {
+            Some(membership) => {
+                self.epochs = self.epochs.max(membership.epoch);
+                self.groups.insert(group, membership)
+            }
+            None => self.groups.remove(&group),
+        };
+    }
+}

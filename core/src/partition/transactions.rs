@@ -1,0 +1,217 @@
+//! What a replica knows of the transactions in its log: which are open, which records were aborted, and how far it is stable.
+//!
+//! All of it follows from the list of the log's transactional batches. The store keeps that list, without the batches that no
+//! longer matter: committed records, and commit markers that a visible record follows.
+
+mod aborted;
+mod admission;
+
+use super::ReplicaView;
+use crate::ids::Offset;
+use crate::record::Batch;
+use crate::record::transaction::{Part, ProducerEpoch};
+use aborted::Aborted;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A batch of a transaction, or a marker, as a replica remembers it beside its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionBatch {
+    /// Whose.
+    pub producer: ProducerEpoch,
+    /// What it is.
+    pub part: Part,
+    /// Its first offset.
+    pub base_offset: Offset,
+    /// The offset after its last one.
+    pub end_offset: Offset,
+}
+
+impl TransactionBatch {
+    /// Returns what is remembered of a batch; `None` if it belongs to no transaction.
+    pub fn of(batch: &Batch) -> Option<Self> {
+        let (producer, part) = batch.transaction()?;
+        Some(Self { producer, part, base_offset: batch.base_offset(), end_offset: batch.end_offset() })
+    }
+}
+
+/// A transaction that has records in a log, and no marker yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenTransaction {
+    /// Whose.
+    pub producer: ProducerEpoch,
+    /// Where its first batch begins.
+    pub first_offset: Offset,
+}
+
+/// What readers need to know of a log's transactions. It is cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TransactionsView(Option<Arc<Known>>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Known {
+    /// Where the first batch begins whose outcome is not committed.
+    unstable_from: Option<Offset>,
+    /// The newest run of markers and aborted records below that.
+    hidden: Range<Offset>,
+    aborted: Aborted,
+    /// By producer id.
+    open: Arc<BTreeMap<u64, OpenTransaction>>,
+}
+
+impl ReplicaView {
+    /// Returns the offset below which every transaction is committed or aborted for good.
+    pub fn last_stable(&self) -> Offset {
+        let unstable_from = self.transactions.0.as_ref().and_then(|known| known.unstable_from);
+        unstable_from.map_or(self.high_watermark, |from| from.max(self.log_start).min(self.high_watermark))
+    }
+
+    /// Returns the offset after the last record that readers of committed records get.
+    pub fn visible_end(&self) -> Offset {
+        let stable = self.last_stable();
+        let last_run =
+            self.transactions.0.as_ref().map(|known| &known.hidden).filter(|run| run.end >= stable);
+        last_run.map_or(stable, |run| run.start.max(self.log_start).min(stable))
+    }
+
+    /// Returns whether a batch below [`Self::last_stable`] holds records of an aborted transaction.
+    pub fn is_aborted(&self, batch: &Batch) -> bool {
+        self.after_aborted(batch.base_offset()) > batch.base_offset() && !batch.is_gap() && !batch.is_marker()
+    }
+
+    /// Returns the end of the run of aborted records and abort markers that contains an offset, or else that offset.
+    pub fn after_aborted(&self, offset: Offset) -> Offset {
+        self.transactions.0.as_ref().and_then(|known| known.aborted.end_of(offset)).unwrap_or(offset)
+    }
+
+    /// Returns whether readers of committed records must skip a batch below [`Self::last_stable`].
+    pub fn hides(&self, batch: &Batch) -> bool {
+        batch.is_marker() || self.is_aborted(batch)
+    }
+
+    /// Iterates over the transactions that are open at the log's end.
+    pub fn open_transactions(&self) -> impl Iterator<Item = OpenTransaction> {
+        self.transactions.0.iter().flat_map(|known| known.open.values().copied())
+    }
+
+    /// Returns whether a producer has an open transaction in this epoch.
+    pub fn has_open(&self, producer: ProducerEpoch) -> bool {
+        let open = self.transactions.0.as_ref().and_then(|known| known.open.get(&producer.id));
+        open.is_some_and(|open| open.producer == producer)
+    }
+}
+
+/// The transactions of one log. A log without any takes one pointer.
+#[derive(Debug, Default)]
+pub(super) struct Transactions(Option<Box<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    known: Known,
+    /// The batches from [`Known::unstable_from`] on.
+    unstable: VecDeque<TransactionBatch>,
+    /// The markers among them, by producer id and offset.
+    markers: BTreeMap<(u64, Offset), Part>,
+    /// The commit markers in [`Known::hidden`], which the store still needs.
+    hidden_commits: Vec<Offset>,
+    /// Batches that the store may forget.
+    resolved: Vec<Offset>,
+}
+
+impl Transactions {
+    /// Takes what was stored, in the order of the log.
+    pub(super) fn stored(batches: Vec<TransactionBatch>) -> Self {
+        let mut transactions = Self::default();
+        batches.into_iter().for_each(|batch| transactions.enter(batch));
+        transactions
+    }
+
+    /// Enters a batch that is appended.
+    pub(super) fn enter(&mut self, batch: TransactionBatch) {
+        let state = self.0.get_or_insert_default();
+        state.unstable.push_back(batch);
+        state.index(batch);
+    }
+
+    pub(super) fn open(&self, producer_id: u64) -> Option<OpenTransaction> {
+        self.0.as_ref()?.known.open.get(&producer_id).copied()
+    }
+
+    /// Forgets batches at and above the log's new end. They are above the high watermark, so none is stable.
+    pub(super) fn truncate(&mut self, to: Offset) {
+        let Some(state) = &mut self.0 else { return };
+        state.unstable.retain(|batch| batch.base_offset < to);
+        state.index_again();
+    }
+
+    /// Moves the last stable offset as far as it goes in a log whose committed records are these.
+    pub(super) fn advance(&mut self, committed: Range<Offset>) {
+        let Some(state) = &mut self.0 else { return };
+        state.known.aborted.forget_below(committed.start);
+        let deleted = state.unstable.partition_point(|batch| batch.end_offset <= committed.start);
+        if deleted > 0 {
+            state.unstable.drain(..deleted);
+            state.index_again();
+        }
+        while let Some(first) = state.unstable.front().copied() {
+            let id = first.producer.id;
+            let marker = state.markers.range((id, first.base_offset)..=(id, Offset::MAX)).next();
+            let Some((_, outcome)) = marker.filter(|((_, offset), _)| *offset < committed.end) else { break };
+            state.settle(first, *outcome);
+        }
+    }
+
+    /// Returns the batches that the store no longer needs, each once.
+    pub(super) fn take_resolved(&mut self) -> Vec<Offset> {
+        self.0.as_mut().map(|state| std::mem::take(&mut state.resolved)).unwrap_or_default()
+    }
+
+    /// Returns what readers may know. Only a weakened rule `ignores_open` transactions.
+    pub(super) fn view(&self, ignores_open: bool) -> TransactionsView {
+        TransactionsView(self.0.as_ref().map(|state| {
+            let unstable_from =
+                state.unstable.front().map(|first| first.base_offset).filter(|_| !ignores_open);
+            Arc::new(Known { unstable_from, ..state.known.clone() })
+        }))
+    }
+}
+
+impl State {
+    fn index(&mut self, batch: TransactionBatch) {
+        let (id, open) = (batch.producer.id, &mut self.known.open);
+        if batch.part != Part::Records {
+            self.markers.insert((id, batch.base_offset), batch.part);
+            Arc::make_mut(open).remove(&id);
+        } else if !open.contains_key(&id) {
+            let opened = OpenTransaction { producer: batch.producer, first_offset: batch.base_offset };
+            Arc::make_mut(open).insert(id, opened);
+        }
+    }
+
+    fn index_again(&mut self) {
+        (self.markers, self.known.open) = Default::default();
+        let unstable = std::mem::take(&mut self.unstable);
+        unstable.iter().for_each(|batch| self.index(*batch));
+        self.unstable = unstable;
+    }
+
+    /// Takes the first unstable batch, whose transaction ended with this marker.
+    fn settle(&mut self, batch: TransactionBatch, outcome: Part) {
+        let (start, end) = (batch.base_offset, batch.end_offset);
+        self.unstable.pop_front();
+        self.markers.remove(&(batch.producer.id, start));
+        if (batch.part, outcome) == (Part::Records, Part::Commit) {
+            return self.resolved.push(start);
+        }
+        if self.known.hidden.end != start {
+            self.resolved.append(&mut self.hidden_commits);
+            self.known.hidden.start = start;
+        }
+        self.known.hidden.end = end;
+        match outcome {
+            Part::Commit => self.hidden_commits.push(start),
+            _ => self.known.aborted.push(start..end),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Batches of transactions, and the markers that end them. Both are Kafka batches, whose own header says what they are.
+
+use super::kafka::{self, CONTROL, KafkaRecord, TRANSACTIONAL, Writer};
+use super::{Batch, BatchBuilder, HEADER_BYTES, Producer};
+use crate::ids::LeaderEpoch;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// The low byte of a Kafka batch's attributes.
+const ATTRIBUTES_AT: usize = 22;
+const PRODUCER_ID_AT: usize = 43;
+const PRODUCER_EPOCH_AT: usize = 51;
+/// Marks the ids under which a log remembers each Kafka producer's newest markers.
+const MARKERS: u128 = 0x6b61_666b_6100_0001 << 64;
+
+/// One term of a Kafka producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProducerEpoch {
+    /// Below 2⁶³.
+    pub id: u64,
+    /// Below 2¹⁵.
+    pub epoch: u16,
+}
+
+/// Counts the transactions of a transactional id, and wraps around.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct TransactionNumber(pub u32);
+
+impl TransactionNumber {
+    /// Returns whether this transaction began after another one of the same producer.
+    pub fn is_after(self, other: Self) -> bool {
+        self.0.wrapping_sub(other.0).cast_signed() > 0
+    }
+}
+
+/// What a batch is to its transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    /// Some of its records.
+    Records,
+    /// The marker that commits it.
+    Commit,
+    /// The marker that aborts it.
+    Abort,
+}
+
+/// Ends a transaction in one partition or group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marker {
+    /// Lower epochs can write no more.
+    pub producer: ProducerEpoch,
+    /// Whether it commits.
+    pub commits: bool,
+    /// The transaction. Without a number, it ends whichever is open: that is for one that no coordinator knows.
+    pub number: Option<TransactionNumber>,
+}
+
+impl Marker {
+    /// Returns the marker as a batch to append. A log remembers it as it does an idempotent producer's batch, with the
+    /// transaction's number as the sequence.
+    pub fn batch(&self, timestamp_ms: i64) -> Batch {
+        // Both begin with a version. The value's coordinator epoch stays 0, because numbers do its job.
+        let (key, value) = ([0, 0, 0, u8::from(self.commits)], [0; 6]);
+        let mut writer = Writer::new(32);
+        writer.push(&KafkaRecord::without_headers(&key, &value));
+        let mut inner = writer.finish(1, timestamp_ms, timestamp_ms);
+        inner[ATTRIBUTES_AT] = TRANSACTIONAL | CONTROL;
+        inner[PRODUCER_ID_AT..][..8].copy_from_slice(&self.producer.id.to_be_bytes());
+        inner[PRODUCER_EPOCH_AT..][..2].copy_from_slice(&self.producer.epoch.to_be_bytes());
+        kafka::sign(&mut inner);
+        let ProducerEpoch { id, epoch } = self.producer;
+        let producer = self.number.map(|number| Producer {
+            id: Producer::markers_id(id),
+            epoch,
+            first_sequence: number.0,
+        });
+        let builder = BatchBuilder { frames: inner, count: 1, producer, flags: kafka::FLAGS };
+        builder.build(0, LeaderEpoch::default(), 0).expect("a marker is small")
+    }
+}
+
+impl Producer {
+    /// Returns the id under which a log remembers the markers of a Kafka producer.
+    pub fn markers_id(id: u64) -> Uuid {
+        Uuid::from_u128(MARKERS | u128::from(id))
+    }
+
+    /// Returns whether this is such an id.
+    pub fn is_of_markers(&self) -> bool {
+        self.id.as_u128() >> 64 == MARKERS >> 64
+    }
+
+    /// Returns the number by which Kafka knows this producer, or the producer of these markers.
+    pub fn kafka_number(&self) -> Option<u64> {
+        (self.is_kafka() || self.is_of_markers()).then(|| self.id.as_u64_pair().1)
+    }
+}
+
+impl Batch {
+    /// Returns whose transaction the batch belongs to, and as what.
+    pub fn transaction(&self) -> Option<(ProducerEpoch, Part)> {
+        let inner = self.bytes[HEADER_BYTES..].get(..kafka::HEAD).filter(|_| self.is_kafka())?;
+        if inner[ATTRIBUTES_AT] & TRANSACTIONAL == 0 {
+            return None;
+        }
+        let id = u64::from_be_bytes(*inner[PRODUCER_ID_AT..].first_chunk()?);
+        let producer =
+            ProducerEpoch { id, epoch: u16::from_be_bytes(*inner[PRODUCER_EPOCH_AT..].first_chunk()?) };
+        if inner[ATTRIBUTES_AT] & CONTROL == 0 {
+            return Some((producer, Part::Records));
+        }
+        let record = kafka::records(&self.bytes[HEADER_BYTES + kafka::HEAD..], 0).next()?.ok()?;
+        Some((producer, if record.key?.last() == Some(&1) { Part::Commit } else { Part::Abort }))
+    }
+
+    /// Returns whether it ends a transaction, and so holds nothing for consumers.
+    pub fn is_marker(&self) -> bool {
+        self.transaction().is_some_and(|(_, part)| part != Part::Records)
+    }
+
+    /// Returns records of a committed transaction as ordinary ones, which need no marker. Other batches stay as they are.
+    #[must_use]
+    pub fn without_transaction(&self) -> Self {
+        if !matches!(self.transaction(), Some((_, Part::Records))) {
+            return self.clone();
+        }
+        let mut inner = self.bytes[HEADER_BYTES..].to_vec();
+        inner[ATTRIBUTES_AT] &= !TRANSACTIONAL;
+        kafka::sign(&mut inner);
+        self.with_frames(self.flags(), &[&inner])
+    }
+
+    /// Notes which transaction the coordinator has verified these records for. The note travels to the leader in place of the
+    /// base offset, which has no meaning until then.
+    #[must_use]
+    pub fn verified(&self, number: TransactionNumber) -> Self {
+        let mut bytes = bytes::BytesMut::from(&self.bytes[..]);
+        bytes[8..16].copy_from_slice(&(u64::from(number.0) + 1).to_le_bytes());
+        Self { bytes: bytes.freeze() }
+    }
+
+    /// Returns the note of [`Batch::verified`], if the batch is not placed yet.
+    pub(crate) fn verified_for(&self) -> Option<TransactionNumber> {
+        u32::try_from(self.base_offset().checked_sub(1)?).ok().map(TransactionNumber)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::record::KafkaBatchError;
+
+    const PRODUCER: ProducerEpoch = ProducerEpoch { id: 7, epoch: 3 };
+
+    /// Returns one record of a transaction.
+    pub(crate) fn sample(producer: ProducerEpoch, sequence: u32) -> Batch {
+        let mut sent = Marker { producer, commits: true, number: None }.batch(0).to_kafka().unwrap().to_vec();
+        sent[ATTRIBUTES_AT] = TRANSACTIONAL;
+        sent[PRODUCER_EPOCH_AT + 2..][..4].copy_from_slice(&sequence.to_be_bytes());
+        kafka::sign(&mut sent);
+        Batch::of_kafka_in_transaction(&sent).unwrap().0
+    }
+
+    #[test]
+    fn batches_say_what_they_are_to_their_transaction() {
+        for (commits, part) in [(true, Part::Commit), (false, Part::Abort)] {
+            let marker = Marker { producer: PRODUCER, commits, number: Some(TransactionNumber(9)) }.batch(5);
+            let stored =
+                Batch::decode(marker.with_append_time().placed(4, LeaderEpoch(1), 6).bytes().clone());
+            assert_eq!(stored.unwrap().transaction(), Some((PRODUCER, part)));
+        }
+        let records = sample(PRODUCER, 0).verified(TransactionNumber(u32::MAX));
+        assert_eq!(records.verified_for(), Some(TransactionNumber(u32::MAX)));
+        assert_eq!(records.transaction(), Some((PRODUCER, Part::Records)));
+        assert_eq!(records.emptied().transaction(), None);
+        let ordinary = records.without_transaction();
+        assert_eq!((ordinary.transaction(), ordinary.check_kafka().is_ok()), (None, true));
+    }
+
+    #[test]
+    fn clients_and_imports_bring_no_markers_and_no_unexpected_transactions() {
+        let marker = Marker { producer: PRODUCER, commits: true, number: None }.batch(0);
+        let (records, refused) = (sample(PRODUCER, 0), Some(KafkaBatchError::Transactional));
+        for batch in [&marker, &records] {
+            assert_eq!(Batch::of_kafka(&batch.to_kafka().unwrap()).err(), refused);
+            assert_eq!(batch.check_kafka().err(), refused);
+        }
+        for batch in [marker, records.without_transaction()] {
+            assert_eq!(Batch::of_kafka_in_transaction(&batch.to_kafka().unwrap()).err(), refused);
+        }
+    }
+
+    #[test]
+    fn numbers_keep_their_order_when_they_wrap_around() {
+        assert!(TransactionNumber(0).is_after(TransactionNumber(u32::MAX)));
+        assert!(!TransactionNumber(u32::MAX).is_after(TransactionNumber(0)));
+        assert!(!TransactionNumber(5).is_after(TransactionNumber(5)));
+    }
+}
