@@ -50,7 +50,7 @@ use std::sync::{Arc, Mutex};
 use store::{MetaStore, Store};
 use tasks::repair::Mender;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

@@ -109,6 +109,7 @@ fn append(partition: TopicPartition, log_start: Offset, batches: Vec<Batch>) -> 
         log_start,
         log_end,
         high_watermark: log_start,
+        resolved: Vec::new(),
     }
 }
 

@@ -156,6 +156,7 @@ impl Model {
             high_watermark: self.log_start,
             epochs: self.epochs.clone(),
             producers: self.producers.clone(),
+            transactions: Vec::new(),
         })
     }
 }

@@ -24,6 +24,10 @@ impl Groups {
         if let Some(group) = request.used_group() {
             self.expire_members(now, group);
         }
+        self.dispatch(now, request)
+    }
+
+    fn dispatch(&mut self, now: Mono, request: GroupRequest) -> Result<GroupReply, GroupError> {
         match request {
             GroupRequest::Join {
                 reader,
@@ -73,10 +77,9 @@ impl Groups {
             } => {
                 let (instance, is_kafka) = (instance.as_deref(), annotation.is_some());
                 let committer = Committer { consumer: consumer.as_ref(), instance, epoch, is_kafka };
-                let member_epoch = match transaction {
-                    Some(_) => self.may_commit_pending(now, &reader, committer, topic, partition)?,
-                    None => self.may_commit(now, &reader, committer, topic, partition)?,
-                };
+                let may_commit =
+                    if transaction.is_some() { Self::may_commit_pending } else { Self::may_commit };
+                let member_epoch = may_commit(self, now, &reader, committer, topic, partition)?;
                 let (at, annotation) = (Position(reader, topic, partition), annotation.unwrap_or_default());
                 let finished = Finished { offset, member_epoch, by: consumer, annotation };
                 match transaction {
