@@ -469,7 +469,7 @@ fn grant_for(subject: &Subject, what: What<'_>, allow: &str) -> String {
     };
     let names = match what {
         What::Topic(name) => format!("topics [{}]", quoted(name)),
-        What::Group(name) => format!("groups [{}]", quoted(name)),
+        What::Group(name) | What::Transaction(name) => format!("groups [{}]", quoted(name)),
         What::AllTopics => "topics [\"*\"]".to_owned(),
         What::Cluster => {
             return "only administrators may do this: use a service account listed in \

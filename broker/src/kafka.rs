@@ -12,6 +12,7 @@ pub(crate) mod outside;
 mod produce;
 mod sasl;
 mod topics;
+mod transactions;
 
 use crate::auth::{Denied, Via};
 use crate::net::connection::Connection;
@@ -243,7 +244,7 @@ impl Conversation {
         }
         let (head, mut request) = match Head::read(frame) {
             Err(HeadError::NewerVersions { correlation }) => {
-                let refuse = |to: &mut Writer| answers::api_versions(to, 0, Code::UnsupportedVersion);
+                let refuse = |to: &mut Writer| answers::api_versions(to, 0, Code::UnsupportedVersion, false);
                 return Ok(Either::Left(now(Writer::answer(correlation, false, false), refuse)));
             }
             read => read?,
@@ -256,12 +257,14 @@ impl Conversation {
             Writer::answer(head.correlation, head.flexible && head.api != Api::ApiVersions, head.flexible);
         let request = &mut request;
         let answer = match head.api {
-            Api::ApiVersions => now(to, |to| answers::api_versions(to, v, Code::None)),
+            Api::ApiVersions => {
+                now(to, |to| answers::api_versions(to, v, Code::None, self.kafka.service.has_transactions()))
+            }
             Api::SaslHandshake => self.handshake(requests::sasl_handshake(request)?, to, v),
             Api::SaslAuthenticate => self.authenticate(requests::sasl_token(request)?, to, v)?,
             _ if self.cx.is_authenticated().is_err() => return Err(Ended::Unknown),
             Api::Metadata => self.metadata(request, to, v).await?,
-            Api::InitProducerId => produce::init(requests::init_producer_id(request)?, to),
+            Api::FindCoordinator => self.find_coordinator(request, to, v).await?,
             Api::Produce => self.produce(request, to, v).await?,
             Api::Fetch => return self.fetch(request, to, v),
             Api::ListOffsets => self.list_offsets(request, to, v)?,
@@ -279,6 +282,15 @@ impl Conversation {
             | Api::ListPartitionReassignments
             | Api::DescribeCluster
             | Api::DescribeAcls => self.admin_request(head.api, request, to, v)?,
+            Api::InitProducerId
+            | Api::AddPartitionsToTxn
+            | Api::AddOffsetsToTxn
+            | Api::TxnOffsetCommit
+            | Api::EndTxn
+            | Api::ListTransactions
+            | Api::DescribeTransactions
+            | Api::DescribeProducers
+            | Api::WriteTxnMarkers => self.transaction_request(head.api, request, to, v)?,
             api => self.group_request(api, request, to, v)?,
         };
         Ok(Either::Left(answer))

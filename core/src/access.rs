@@ -109,6 +109,8 @@ pub enum What<'a> {
     Topic(&'a str),
     /// A group of that name.
     Group(&'a str),
+    /// A transactional id of that name. The `groups` of a grant cover it.
+    Transaction(&'a str),
     /// Every topic.
     AllTopics,
     /// Brokers, grants, and whatever else belongs to the cluster as a whole.
@@ -120,6 +122,7 @@ impl fmt::Display for What<'_> {
         match self {
             Self::Topic(name) => write!(f, "topic {}", quoted(name)),
             Self::Group(name) => write!(f, "group {}", quoted(name)),
+            Self::Transaction(name) => write!(f, "transactional id {}", quoted(name)),
             Self::AllTopics => f.write_str("all topics"),
             Self::Cluster => f.write_str("the cluster"),
         }
@@ -164,7 +167,7 @@ impl Grant {
                 let given_up_of = name.strip_suffix(DEAD_LETTERS).filter(|_| action == Action::Read);
                 any_fits(&self.topics, name) || given_up_of.is_some_and(|of| any_fits(&self.topics, of))
             }
-            What::Group(name) => any_fits(&self.groups, name),
+            What::Group(name) | What::Transaction(name) => any_fits(&self.groups, name),
             What::AllTopics => self.topics.iter().any(|pattern| pattern == "*"),
             What::Cluster => false,
         };
@@ -206,13 +209,6 @@ impl Grant {
             return Some(
                 "the grant allows nothing: set topics or groups, and list the permitted actions in the \
                  allow field"
-                    .to_owned(),
-            );
-        }
-        if self.topics.is_empty() && self.allow == BTreeSet::from([Action::Publish]) {
-            return Some(
-                "the grant allows only publish, which does not apply to groups: set \
-                topics"
                     .to_owned(),
             );
         }
@@ -315,6 +311,9 @@ mod tests {
             (account("billing/worker"), Manage, What::Topic("orders"), false),
             (account("billing/worker"), Read, What::Group("billing.a"), true),
             (account("billing/worker"), Read, What::Group("orders"), false),
+            (account("billing/worker"), Publish, What::Transaction("billing.a-0"), true),
+            (account("billing/worker"), Publish, What::Transaction("orders"), false),
+            (account("billing/worker"), Manage, What::Transaction("billing.a-0"), false),
             (account("billing/worker"), Read, What::AllTopics, false),
             (account("billing/worker"), Manage, What::Cluster, false),
             (account("billing/worker2"), Read, What::Topic("orders"), false),
@@ -348,9 +347,6 @@ mod tests {
         let slip = with(|grant| grant.tokens[0].sha256 = "pst_secret".to_owned());
         assert!(!slip.contains("pst_secret"), "a secret is not repeated: {slip}");
         assert!(with(|grant| grant.allow.clear()).contains("allows nothing"));
-        assert!(
-            with(|grant| (grant.topics, grant.allow) = (vec![], [Publish].into())).contains("set topics")
-        );
         assert!(with(|grant| (grant.service_accounts, grant.tokens) = (vec![], vec![])).contains("nobody"));
     }
 

@@ -9,6 +9,7 @@ pub mod codec;
 pub mod groups;
 mod repeats;
 pub mod requests;
+pub mod transactions;
 
 use codec::{Malformed, Reader};
 use serde::{Deserialize, Serialize};
@@ -52,7 +53,7 @@ pub enum Api {
     DescribeLogDirs = 35,
     /// What is understood here.
     ApiVersions = 18,
-    /// An id for an idempotent producer.
+    /// An id for an idempotent or transactional producer.
     InitProducerId = 22,
     /// Where the records of a former leader end.
     OffsetForLeaderEpoch = 23,
@@ -86,12 +87,28 @@ pub enum Api {
     ConsumerGroupHeartbeat = 68,
     /// Describes groups of that protocol.
     ConsumerGroupDescribe = 69,
+    /// Adds partitions to a transaction.
+    AddPartitionsToTxn = 24,
+    /// Adds a group to a transaction.
+    AddOffsetsToTxn = 25,
+    /// Commits or aborts a transaction.
+    EndTxn = 26,
+    /// Aborts a transaction for an operator.
+    WriteTxnMarkers = 27,
+    /// Commits offsets in a transaction.
+    TxnOffsetCommit = 28,
+    /// The producers that partitions remember.
+    DescribeProducers = 61,
+    /// The state of transactional ids.
+    DescribeTransactions = 65,
+    /// The transactional ids of a coordinator.
+    ListTransactions = 66,
 }
 
 impl Api {
     /// Each with its oldest and newest version here, and the first flexible one.
-    pub const ALL: [(Self, i16, i16, i16); 35] = [
-        (Self::Produce, 3, 11, 9),
+    pub const ALL: [(Self, i16, i16, i16); 43] = [
+        (Self::Produce, 3, 12, 9),
         (Self::Fetch, 4, 12, 12),
         (Self::ListOffsets, 1, 10, 6),
         (Self::Metadata, 0, 13, 9),
@@ -110,7 +127,7 @@ impl Api {
         (Self::DescribeLogDirs, 1, 4, 2),
         (Self::SaslHandshake, 0, 1, i16::MAX),
         (Self::ApiVersions, 0, 4, 3),
-        (Self::InitProducerId, 0, 4, 2),
+        (Self::InitProducerId, 0, 5, 2),
         (Self::OffsetForLeaderEpoch, 2, 4, 4),
         (Self::SaslAuthenticate, 0, 2, 2),
         (Self::DeleteRecords, 0, 2, 2),
@@ -126,6 +143,14 @@ impl Api {
         (Self::DescribeCluster, 0, 2, 0),
         (Self::ConsumerGroupHeartbeat, 0, 1, 0),
         (Self::ConsumerGroupDescribe, 0, 1, 0),
+        (Self::AddPartitionsToTxn, 0, 3, 3),
+        (Self::AddOffsetsToTxn, 0, 4, 3),
+        (Self::EndTxn, 0, 5, 3),
+        (Self::WriteTxnMarkers, 1, 1, 1),
+        (Self::TxnOffsetCommit, 0, 5, 3),
+        (Self::DescribeProducers, 0, 0, 0),
+        (Self::DescribeTransactions, 0, 0, 0),
+        (Self::ListTransactions, 0, 2, 0),
     ];
 }
 
@@ -239,8 +264,13 @@ pub enum Code {
     PolicyViolation = 44,
     OutOfOrderSequenceNumber = 45,
     InvalidProducerEpoch = 47,
+    InvalidTxnState = 48,
+    InvalidProducerIdMapping = 49,
+    InvalidTransactionTimeout = 50,
+    ConcurrentTransactions = 51,
     TransactionalIdAuthorizationFailed = 53,
     SecurityDisabled = 54,
+    OperationNotAttempted = 55,
     KafkaStorageError = 56,
     SaslAuthenticationFailed = 58,
     ReassignmentInProgress = 60,
@@ -259,14 +289,18 @@ pub enum Code {
     NoReassignmentInProgress = 85,
     GroupSubscribedToTopic = 86,
     InvalidRecord = 87,
+    UnstableOffsetCommit = 88,
     ThrottlingQuotaExceeded = 89,
+    ProducerFenced = 90,
     UnknownTopicId = 100,
+    TransactionalIdNotFound = 105,
     FencedMemberEpoch = 110,
     UnreleasedInstanceId = 111,
     UnsupportedAssignor = 112,
     StaleMemberEpoch = 113,
     MismatchedEndpointType = 114,
     UnsupportedEndpointType = 115,
+    TransactionAbortable = 120,
     InvalidRegularExpression = 128,
 }
 

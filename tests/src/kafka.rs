@@ -3,6 +3,8 @@
 //! Except for [`Connection::call_any`], it uses the versions of each API that have no tagged fields.
 
 pub mod batch;
+pub mod client;
+pub mod transactions;
 
 use anyhow::{Context, ensure};
 use batch::Fetched;

@@ -17,7 +17,7 @@ use pubsub_core::control::{Input as ControlInput, Ticket};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::limits::{INBOX_MAX, INFLIGHT_BYTES_MAX};
 use pubsub_core::partition::{
-    Acks, Action, AppendError, Appended, Input, ReplicaView, Replicas, RequestId, WriteId,
+    Acks, Action, AppendError, Appended, Input, ProducerBatch, ReplicaView, Replicas, RequestId, WriteId,
 };
 use pubsub_core::record::Batch;
 use pubsub_core::wire::internal::{ReplicateReply, ReplicateRequest};
@@ -58,6 +58,8 @@ enum ToReplicas {
     Restore(restore::Restore),
     /// Whether this broker still leads in a term.
     Confirm { partition: TopicPartition, leader_epoch: LeaderEpoch, reply: oneshot::Sender<bool> },
+    /// The last batch of each producer of a replica.
+    Producers { partition: TopicPartition, reply: oneshot::Sender<Vec<ProducerBatch>> },
     /// A leader's request.
     Request { from: BrokerId, request: ReplicateRequest, reply: oneshot::Sender<ReplicateReply> },
     /// Straight to the machine.
@@ -159,6 +161,13 @@ impl ReplicasHandle {
             leads.await.ok()
         };
         tokio::time::timeout(timeout, ask).await.ok().flatten().unwrap_or(false)
+    }
+
+    /// Returns the last batch of each producer that a replica remembers; `None` if this broker is stopping.
+    pub(crate) async fn producers(&self, partition: TopicPartition) -> Option<Vec<ProducerBatch>> {
+        let (reply, producers) = oneshot::channel();
+        self.inbox.send(ToReplicas::Producers { partition, reply }).await.ok()?;
+        producers.await.ok()
     }
 
     /// Gives a leader's request to the follower here; `None` if this broker is stopping.
@@ -378,6 +387,10 @@ impl ReplicasTask {
                     let ticket = Ticket(self.next_ticket);
                     self.confirms.insert(ticket, reply);
                     self.step(Input::Confirm { ticket, partition, leader_epoch }).await?;
+                }
+                ToReplicas::Producers { partition, reply } => {
+                    // Whoever asked went away.
+                    let _ = reply.send(self.parts.machine.producers(partition));
                 }
                 ToReplicas::Request { from, request, reply } => {
                     self.next_ticket += 1;

@@ -3,24 +3,27 @@
 mod classic;
 mod consumer;
 mod describe;
-mod offsets;
+pub(super) mod offsets;
 
 pub(super) use classic::MemberState;
 
-use super::produce::NO_TRANSACTIONS;
 use super::{Begun, Conversation, now, topic_code};
 use crate::service::members::{Member, Refused};
+use crate::service::transactions::NOT_ENABLED;
 use pubsub_core::group::GroupError;
 use pubsub_core::group::classic::MemberError;
 use pubsub_core::group::kafka::{Profile, printable};
-use pubsub_core::ids::{ConsumerId, GroupId};
+use pubsub_core::ids::ConsumerId;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::{self, FindCoordinator};
 use pubsub_core::kafka::{Api, Code, HeadError};
 
-fn member_code(refused: &Refused) -> Code {
+pub(super) fn member_code(refused: &Refused) -> Code {
     match refused {
         Refused::Forbidden => Code::GroupAuthorizationFailed,
+        Refused::ForbiddenTransaction => Code::TransactionalIdAuthorizationFailed,
+        Refused::InvalidTransactionalId => Code::InvalidRequest,
+        Refused::NotCoordinator => Code::NotCoordinator,
         Refused::InvalidGroup => Code::InvalidGroupId,
         Refused::Topic(error) if error.0.status == 503 => Code::CoordinatorNotAvailable,
         Refused::Topic(error) => topic_code(error),
@@ -54,11 +57,12 @@ fn code_of(error: &GroupError) -> Code {
         | GroupError::Works
         | GroupError::ClientAssigned
         | GroupError::InconsistentProtocol => Code::InconsistentGroupProtocol,
+        GroupError::Transaction { .. } => Code::InvalidTxnState,
         GroupError::Unavailable | GroupError::Unknown => Code::CoordinatorNotAvailable,
     }
 }
 
-fn member(named: &groups::Member<'_>) -> Member {
+pub(super) fn member(named: &groups::Member<'_>) -> Member {
     Member { group: named.group.to_owned(), name: named.member.to_owned(), generation: named.generation }
 }
 
@@ -66,7 +70,6 @@ impl Conversation {
     /// Begins a request about groups.
     pub(super) fn group_request(&self, api: Api, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
         match api {
-            Api::FindCoordinator => self.find_coordinator(request, to, v),
             Api::JoinGroup => self.join_group(request, to, v),
             Api::SyncGroup => self.sync_group(request, to, v),
             Api::Heartbeat => self.heartbeat(request, to, v),
@@ -87,17 +90,21 @@ impl Conversation {
         Profile { id, client_id: printable(&self.client), host, assignor: assignor.to_owned() }
     }
 
-    fn find_coordinator(&self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
-        const UNKNOWN: &str = "the address of the group coordinator is not known yet; retry";
-        let (asked, nodes, service) = (FindCoordinator::read(request, v)?, self.nodes(), &self.kafka.service);
+    pub(super) async fn find_coordinator(&mut self, request: &mut Reader<'_>, to: Writer, v: i16) -> Begun {
+        const UNKNOWN: &str = "the address of the coordinator is not known yet; retry";
+        let (asked, service) = (FindCoordinator::read(request, v)?, &self.kafka.service);
+        let is_enabled = !asked.transactions || service.await_transactions().await;
+        let nodes = self.nodes();
         let find = |key: &str| {
-            if asked.transactions {
-                return Err((Code::TransactionalIdAuthorizationFailed, NO_TRANSACTIONS));
-            }
-            let leader = GroupId::try_from(key).ok().and_then(|group| service.coordinator_of(group));
-            // Any broker will do, but the coordinator need not forward.
+            let leader = service
+                .find_coordinator(&self.cx, key, asked.transactions)
+                .map_err(|refused| (member_code(&refused), refused.to_string()))?;
+            // Any broker will do for a group's members, but the coordinator need not forward.
             let any = || leader.and_then(|leader| nodes.get(&leader)).or_else(|| nodes.get(&service.id));
-            self.kafka.outside.as_ref().or_else(any).ok_or((Code::CoordinatorNotAvailable, UNKNOWN))
+            let found = self.kafka.outside.as_ref().or_else(any).filter(|_| is_enabled);
+            found.ok_or_else(|| {
+                (Code::CoordinatorNotAvailable, if is_enabled { UNKNOWN } else { NOT_ENABLED }.to_owned())
+            })
         };
         Ok(now(to, |to| asked.answer(to, v, find)))
     }

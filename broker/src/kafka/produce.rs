@@ -1,7 +1,9 @@
 //! Records of Kafka's clients. What comes first is appended first, also while earlier records wait for their acknowledgement.
 
+mod transactional;
+
 use super::outside::is_early;
-use super::{Answer, Begun, Conversation, Kafka, millis, now, topic_code};
+use super::{Begun, Conversation, Kafka, millis, topic_code};
 use crate::service::error::ServiceError;
 use crate::service::publish::Appending;
 use crate::service::topics::Topic;
@@ -10,17 +12,19 @@ use futures::future::join_all;
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::kafka::answers::{self, Produced};
 use pubsub_core::kafka::codec::{Reader, Writer};
+use pubsub_core::kafka::transactions::producer_of;
 use pubsub_core::kafka::{Code, requests};
-use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MS_MAX};
+use pubsub_core::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::partition::{Acks, AppendError, Appended};
-use pubsub_core::record::{Batch, KAFKA_LEVEL, KafkaBatchError, LARGE_KAFKA_LEVEL, Producer};
+use pubsub_core::record::{
+    Batch, KAFKA_LEVEL, KafkaBatchError, LARGE_KAFKA_LEVEL, Producer, check_record_size,
+};
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
-
-pub(super) const NO_TRANSACTIONS: &str = "transactions are not supported here: unset transactional.id";
+use transactional::{Unverified, Verdict, number_for};
 
 /// What a connection remembers of its Produce requests.
 #[derive(Default)]
@@ -28,6 +32,7 @@ pub(super) struct Producing {
     /// First batches of producers that were refused as too large. The client splits and resends them, and the batches that are
     /// already in flight must not overtake them, which a log that may have forgotten the producer would allow.
     too_large: HashMap<TopicPartition, Producer>,
+    unverified: Unverified,
     failure: Arc<OnceLock<String>>,
 }
 
@@ -61,14 +66,6 @@ fn failed(error: &ServiceError) -> Produced {
     refused(topic_code(error), error.0.detail.to_string())
 }
 
-/// Gives an idempotent producer its id.
-pub(super) fn init(transactional_id: Option<&str>, to: Writer) -> Answer {
-    now(to, |to| match transactional_id {
-        Some(_) => answers::init_producer_id(to, Code::InvalidRequest, -1),
-        None => answers::init_producer_id(to, Code::None, rand::random::<i64>() & i64::MAX),
-    })
-}
-
 impl Conversation {
     /// Hands records over in their order, and returns what waits for their acknowledgement.
     pub(super) async fn produce(&mut self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
@@ -80,14 +77,14 @@ impl Conversation {
             _ => None,
         };
         let timeout = millis(asked.timeout_ms, Duration::from_millis(REQUEST_TIMEOUT_MS_MAX));
+        let verdict = self.verify(&asked, v).await;
         let mut ways = Vec::new();
         for (name, partitions) in asked.topics {
             let mut begun = Vec::with_capacity(partitions.len());
             for (index, records) in partitions {
-                let way = match (asked.transactional_id, acks) {
-                    (Some(_), _) => Err(refused(Code::InvalidRequest, NO_TRANSACTIONS)),
-                    (None, None) => Err(refused(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1")),
-                    (None, Some(acks)) => self.hand_over(name, index, records, acks, timeout).await,
+                let way = match acks {
+                    None => Err(refused(Code::InvalidRequiredAcks, "acks must be -1, 0 or 1")),
+                    Some(acks) => self.hand_over((name, index), records, &verdict, acks, timeout).await,
                 };
                 begun.push((index, way));
             }
@@ -116,9 +113,9 @@ impl Conversation {
 
     async fn hand_over(
         &mut self,
-        name: &str,
-        index: i32,
+        (name, index): (&str, i32),
         records: &[u8],
+        verdict: &Verdict,
         acks: Acks,
         timeout: Duration,
     ) -> Way {
@@ -129,7 +126,9 @@ impl Conversation {
         })?;
         let place = u32::try_from(index).ok().and_then(|index| topic.partition(index).ok());
         let place = place.ok_or_else(|| unknown(name, index))?;
+        let number = if producer_of(records).is_some() { number_for(verdict, place)? } else { None };
         let batch = self.checked(&topic, place, records).await?;
+        let batch = number.map(|number| batch.verified(number)).unwrap_or(batch);
         let (producer, to) = (batch.producer(), (&topic, place));
         let forward = self.kafka.outside.is_some();
         let begun = service.begin_append(&self.cx, to, batch, acks, timeout, forward).await;
@@ -145,15 +144,13 @@ impl Conversation {
         place: TopicPartition,
         records: &[u8],
     ) -> Result<Batch, Produced> {
-        let most = topic.entry.config.max_record_bytes;
-        let most = most.map_or(RECORD_BYTES_MAX, |most| usize::try_from(most).unwrap_or(usize::MAX));
         let producer = Producer::of_kafka(records);
         if is_early(self.producing.too_large.get(&place).copied(), producer) {
             let why = "this batch was rejected because the producer's first batch was too large: resend the \
                 records of the first batch in smaller batches, then send this batch again";
             return Err(refused(Code::OutOfOrderSequenceNumber, why));
         }
-        let batch = self.kafka.storable(topic.name.as_str(), records, most).await;
+        let batch = self.kafka.storable(topic, records).await;
         if let Some(first) = producer.filter(|producer| producer.first_sequence == 0) {
             match &batch {
                 Err(refusal) if refusal.code == Code::MessageTooLarge => {
@@ -188,25 +185,23 @@ fn check_timestamps(topic: &Topic, batch: &Batch) -> Result<(), Produced> {
 
 impl Kafka {
     /// Checks a batch, and returns it in a form that every broker of the cluster can read.
-    async fn storable(&self, topic: &str, records: &[u8], most: usize) -> Result<Batch, Produced> {
-        let (sent, sizes) = Batch::of_kafka(records).map_err(|error| {
-            let code = match error {
-                KafkaBatchError::Damaged => Code::CorruptMessage,
-                KafkaBatchError::OldFormat(_) => Code::UnsupportedForMessageFormat,
-                KafkaBatchError::Transactional => Code::InvalidRequest,
-                KafkaBatchError::TooManyHeaders => Code::InvalidRecord,
-                KafkaBatchError::TooLarge => Code::MessageTooLarge,
-            };
-            refused(code, error.to_string())
-        })?;
-        let bytes = sizes.record_bytes_max;
-        if bytes > most {
-            let why = format!(
-                "a record has {bytes} bytes of key, headers and value; topic {topic} accepts at most {most} \
-                 (max_record_bytes)"
-            );
-            return Err(refused(Code::MessageTooLarge, why));
-        }
+    async fn storable(&self, topic: &Topic, records: &[u8]) -> Result<Batch, Produced> {
+        let config = &topic.entry.config;
+        let (sent, sizes) =
+            Batch::of_kafka_within(records, producer_of(records).is_some(), config.batch_bytes_max())
+                .map_err(|error| {
+                    let code = match error {
+                        KafkaBatchError::Damaged => Code::CorruptMessage,
+                        KafkaBatchError::OldFormat(_) => Code::UnsupportedForMessageFormat,
+                        KafkaBatchError::Transactional => Code::InvalidRecord,
+                        KafkaBatchError::TooManyHeaders => Code::InvalidRecord,
+                        KafkaBatchError::TooLarge => Code::MessageTooLarge,
+                    };
+                    refused(code, error.to_string())
+                })?;
+        let (bytes, beside) = (sizes.record_bytes_max, sizes.key_and_headers_bytes_max);
+        check_record_size(&topic.name, config.record_bytes_max(), bytes, beside)
+            .map_err(|why| refused(Code::MessageTooLarge, why))?;
         if sizes.is_large
             && !self.service.await_level(LARGE_KAFKA_LEVEL, Instant::now() + Duration::from_secs(2)).await
         {
@@ -248,6 +243,7 @@ fn code_of(error: &AppendError) -> Code {
         // Clients take DUPLICATE_SEQUENCE_NUMBER for success, and a duplicate may have been overtaken instead of stored.
         AppendError::OutOfOrder { .. } | AppendError::Duplicate => Code::OutOfOrderSequenceNumber,
         AppendError::ProducerFenced { .. } => Code::InvalidProducerEpoch,
+        AppendError::NotInTransaction => Code::InvalidTxnState,
         AppendError::StorageFull => Code::KafkaStorageError,
         // Clients try these again.
         AppendError::Overloaded

@@ -6,6 +6,8 @@ use crate::service::error::ServiceResult;
 use pubsub_core::access::{Action, What};
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::group::GroupDescription;
+use pubsub_core::group::kafka::CONSUMER;
+use pubsub_core::group::transactions::Participants;
 use pubsub_core::ids::{GroupId, TopicId};
 
 /// What a kind of request requires, as far as its names show.
@@ -102,8 +104,31 @@ impl Context {
         self.require(Action::Read, What::Group(group))
     }
 
+    /// Requires the permission to use or to manage a group.
+    pub(super) fn may_find_group(&self, group: &str) -> ServiceResult<()> {
+        if self.principal.holds(Action::Manage, What::Group(group)) {
+            self.is_authenticated()
+        } else {
+            self.may_use_group(group)
+        }
+    }
+
     pub(super) fn may_manage_group(&self, group: &str) -> ServiceResult<()> {
         self.require(Action::Manage, What::Group(group))
+    }
+
+    /// Requires the permission to write in transactions with a transactional id.
+    pub(super) fn may_transact(&self, id: &str) -> ServiceResult<()> {
+        self.require(Action::Publish, What::Transaction(id))
+    }
+
+    /// Requires any permission on a transactional id, or the permission to monitor.
+    pub(super) fn may_describe_transaction(&self, id: &str) -> ServiceResult<()> {
+        if self.lists_transaction(id) { self.is_authenticated() } else { self.may_transact(id) }
+    }
+
+    pub(super) fn may_abort_transaction(&self, id: &str) -> ServiceResult<()> {
+        self.require(Action::Manage, What::Transaction(id))
     }
 
     /// Requires the permission to see metrics, health and events, which name every topic.
@@ -137,11 +162,38 @@ impl Context {
         self.principal.may_see_group(group)
     }
 
+    /// Returns whether a transactional id belongs in the caller's lists.
+    pub(super) fn lists_transaction(&self, id: &str) -> bool {
+        let holds = |action| self.principal.holds(action, What::Transaction(id));
+        [Action::Publish, Action::Read, Action::Manage].into_iter().any(holds)
+            || self.principal.holds(Action::Read, What::AllTopics)
+    }
+
+    fn sees_topic(&self, topic: TopicId, image: &Image) -> bool {
+        image.topics.get(&topic).is_some_and(|entry| self.lists_topic(entry.name.as_str()))
+    }
+
+    /// Removes the topics and groups that may not be seen from those of a transaction.
+    pub(super) fn hide_unseen_participants(&self, participants: &mut Participants, image: &Image) {
+        participants.topics.retain(|topic, _| self.sees_topic(*topic, image));
+        participants.groups.retain(|group| self.lists_group(group.as_str()));
+    }
+
     /// Removes the topics that may not be seen from a group's description.
     pub(super) fn hide_unseen(&self, group: &mut GroupDescription, image: &Image) {
-        let sees = |topic: &TopicId| {
-            image.topics.get(topic).is_some_and(|entry| self.lists_topic(entry.name.as_str()))
-        };
+        let sees = |topic: &TopicId| self.sees_topic(*topic, image);
+        let is_consumer = group.summary.as_ref().is_some_and(|summary| summary.kind == CONSUMER);
+        let hides_bytes = is_consumer
+            && !group.members.iter().flat_map(|member| &member.assigned).all(|(topic, _)| sees(topic));
+        for details in group.members.iter_mut().filter_map(|member| member.details.as_mut()) {
+            details.topics.retain(sees);
+            details.target.retain(|(topic, _)| sees(topic));
+            details.opaque.take_if(|_| hides_bytes);
+            if let Some((_, subscription)) = &mut details.subscriber {
+                subscription.names.retain(|name| self.lists_topic(name));
+            }
+        }
+        group.pending.retain(|(topic, _)| sees(topic));
         group.committed.retain(|(topic, ..)| sees(topic));
         group.working_on.retain(|working_on| sees(&working_on.topic));
         group.members.iter_mut().for_each(|member| member.assigned.retain(|(topic, _)| sees(topic)));

@@ -178,6 +178,9 @@ pub(crate) fn append(error: &AppendError, partition: u32) -> ServiceError {
             );
             ServiceError::new(ErrorCode::ProducerFenced, detail)
         }
+        AppendError::NotInTransaction => {
+            ServiceError::new(ErrorCode::Conflict, format!("{text}; nothing was written"))
+        }
         AppendError::Duplicate => ServiceError::new(ErrorCode::DuplicateSequence, text),
         AppendError::StorageFull => {
             let detail = "the leader's storage is full and nothing was written; free disk space on that \
@@ -281,6 +284,7 @@ pub(crate) fn group(error: &GroupError) -> ServiceError {
         | GroupError::Works
         | GroupError::ClientAssigned
         | GroupError::InconsistentProtocol
+        | GroupError::Transaction { .. }
         | GroupError::InstanceInUse => ServiceError::new(ErrorCode::Conflict, text),
         GroupError::Unavailable => unavailable(text),
         GroupError::Unknown => ServiceError::new(ErrorCode::OutcomeUnknown, text),

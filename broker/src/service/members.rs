@@ -5,6 +5,8 @@ mod admin;
 mod rebalance;
 mod subscribers;
 
+pub(crate) use subscribers::whole_names;
+
 use crate::cluster::groups::coordinator;
 use crate::cluster::groups::members::ask;
 use crate::service::Service;
@@ -12,6 +14,7 @@ use crate::service::context::Context;
 use crate::service::coordinator::patience;
 use crate::service::error::ServiceError;
 use crate::service::topics::Topic;
+use crate::service::transactions::Transactor;
 use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed};
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::kafka::{
@@ -28,6 +31,14 @@ pub(crate) enum Refused {
     Forbidden,
     #[error("a group id has 1 to 255 bytes, without control characters")]
     InvalidGroup,
+    #[error(
+        "the client may not use this transactional id: it needs publish in a grant whose groups match the id"
+    )]
+    ForbiddenTransaction,
+    #[error("a transactional id has 1 to 255 bytes, without control characters")]
+    InvalidTransactionalId,
+    #[error("another broker is the coordinator")]
+    NotCoordinator,
     /// The caller may not read a topic, or it does not exist.
     #[error("{0}")]
     Topic(ServiceError),
@@ -83,6 +94,23 @@ impl Service {
     /// Returns the broker that coordinates a group.
     pub(crate) fn coordinator_of(&self, group: GroupId) -> Option<BrokerId> {
         coordinator(&*self.broker.image()?, partition_of(&Reader::Group(group)))
+    }
+
+    /// Returns the broker that coordinates a group or a transactional id, for a caller who has a permission on it.
+    pub(crate) fn find_coordinator(
+        &self,
+        cx: &Context,
+        name: &str,
+        is_transaction: bool,
+    ) -> Result<Option<BrokerId>, Refused> {
+        let id = GroupId::try_from(name);
+        if is_transaction {
+            cx.may_describe_transaction(name).map_err(forbidden_as(Refused::ForbiddenTransaction))?;
+            return Ok(self.coordinator_of(id.map_err(|_| Refused::InvalidTransactionalId)?));
+        }
+        cx.may_find_group(name).map_err(forbidden_as(Refused::Forbidden))?;
+        // The group's own requests report an invalid name.
+        Ok(id.ok().and_then(|group| self.coordinator_of(group)))
     }
 
     /// Returns whether coordinators understand [`Operation`]s, profiles and annotations.
@@ -190,13 +218,18 @@ impl Service {
         Ok(())
     }
 
-    /// Commits the next offsets of partitions, and returns one result for each.
+    /// Commits the next offsets of partitions, and returns one result for each. In a transaction they stay pending until it ends.
     pub(crate) async fn commit_all(
         &self,
         cx: &Context,
         member: &Member,
         offsets: &[(&str, u32, i64, &Annotation)],
+        in_transaction: Option<Transactor<'_>>,
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
+        let transaction = match in_transaction {
+            Some(by) => Some(self.verify_group(cx, by, &member.group).await?),
+            None => None,
+        };
         let group = authorized_group(cx, &member.group)?;
         let (mut results, mut allowed, mut annotations) = (Vec::new(), Vec::new(), Vec::new());
         let is_annotated = self.has_kafka_groups();
@@ -215,11 +248,13 @@ impl Service {
             });
         }
         let (consumer, generation) = (ConsumerId::try_from(member.name.as_str()).ok(), member.generation);
-        let commit = Request::Commit { group, consumer, generation, offsets: allowed, annotations };
-        let committed = match self.members.request(commit).await {
-            Ok(Reply::Committed(committed)) => committed,
-            _ => vec![Err(GroupError::Unknown); results.len()],
-        };
+        let commit =
+            Request::Commit { group, consumer, generation, offsets: allowed, annotations, transaction };
+        let committed =
+            match self.members.request_with(commit, in_transaction.is_none_or(|by| by.forward)).await {
+                Ok(Reply::Committed(committed)) => committed,
+                _ => vec![Err(GroupError::Unknown); results.len()],
+            };
         for (result, committed) in results.iter_mut().filter(|result| result.is_ok()).zip(committed) {
             *result = committed.map_err(Refused::from);
         }
@@ -227,8 +262,13 @@ impl Service {
     }
 }
 
-fn authorized_group(cx: &Context, group: &str) -> Result<GroupId, Refused> {
-    cx.may_use_group(group).map_err(|_| Refused::Forbidden)?;
+/// Returns a function that maps the error of a grant check. Clients give up after a refusal, so one that is undecided is none.
+pub(super) fn forbidden_as(refusal: Refused) -> impl FnOnce(ServiceError) -> Refused {
+    |error| if error.code() == ErrorCode::Unavailable { GroupError::Unavailable.into() } else { refusal }
+}
+
+pub(super) fn authorized_group(cx: &Context, group: &str) -> Result<GroupId, Refused> {
+    cx.may_use_group(group).map_err(forbidden_as(Refused::Forbidden))?;
     GroupId::try_from(group).map_err(|_| Refused::InvalidGroup)
 }
 

@@ -5,6 +5,7 @@
 //! a broker that does not know a member makes it join again, and the member keeps its partitions.
 
 use super::kafka::{Annotation, Profile, split};
+use super::transactions::InTransaction;
 use super::{GroupError, GroupReply, GroupRequest, Held, Reader};
 use crate::Mono;
 use crate::control::Ticket;
@@ -85,6 +86,8 @@ pub enum Request {
         offsets: Vec<(TopicPartition, i64)>,
         /// One for each offset, or none if the coordinator cannot store them.
         annotations: Vec<Annotation>,
+        /// The transaction whose marker decides about them.
+        transaction: Option<InTransaction>,
     },
 }
 
@@ -275,7 +278,7 @@ impl Members {
                 self.forget(member);
                 Ok(vec![leave(member, None)])
             }
-            Request::Commit { group, consumer, generation, offsets, annotations } => {
+            Request::Commit { group, consumer, generation, offsets, annotations, transaction } => {
                 // The generation fences the commit, also at a broker that does not know the member.
                 let known = consumer.clone().and_then(|name| self.members.get(&(group.clone(), name)));
                 let epoch = known.filter(|known| known.generation() == *generation).map(|known| known.epoch);
@@ -291,6 +294,7 @@ impl Members {
                     again: false,
                     instance: instance.clone().flatten(),
                     annotation: annotations.get(index).cloned(),
+                    transaction: *transaction,
                 };
                 Ok(offsets.iter().enumerate().map(commit).collect())
             }

@@ -19,7 +19,7 @@ const CONTROLLERS: i8 = 2;
 pub type Outcome = Result<(), (Code, Arc<str>)>;
 
 /// Reads a list of topics, each with a list of partitions. A repeated partition counts once, with its last value.
-fn topics<'a, T>(
+pub(super) fn topics<'a, T>(
     from: &mut Reader<'a>,
     mut partition: impl FnMut(&mut Reader<'a>) -> Result<(i32, T), Malformed>,
 ) -> Result<Option<Vec<OfTopic<T>>>, Malformed> {
@@ -30,11 +30,15 @@ fn topics<'a, T>(
     Ok(topics.map(|topics| repeats::partitions(topics, repeats::keep_last)))
 }
 
-fn index(from: &mut Reader<'_>) -> Result<(i32, ()), Malformed> {
+pub(super) fn index(from: &mut Reader<'_>) -> Result<(i32, ()), Malformed> {
     Ok((from.i32()?, ()))
 }
 
-fn write_topics<T>(to: &mut Writer, all: &[OfTopic<T>], mut partition: impl FnMut(&mut Writer, &T)) {
+pub(super) fn write_topics<T>(
+    to: &mut Writer,
+    all: &[OfTopic<T>],
+    mut partition: impl FnMut(&mut Writer, &T),
+) {
     to.list(all, |to, (name, partitions)| {
         to.string(name).list(partitions, |to, (index, value)| {
             partition(to.i32(*index), value);

@@ -248,14 +248,17 @@ impl Writer {
         self
     }
 
+    fn unsigned(&mut self, mut rest: usize) {
+        while rest > 0x7f {
+            self.out.put_u8(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
+            rest >>= 7;
+        }
+        self.out.put_u8(u8::try_from(rest).expect("seven bits"));
+    }
+
     fn length(&mut self, length: Option<usize>, short: bool) {
         if self.flexible {
-            let mut rest = length.map_or(0, |length| length + 1);
-            while rest > 0x7f {
-                self.out.put_u8(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
-                rest >>= 7;
-            }
-            self.out.put_u8(u8::try_from(rest).expect("seven bits"));
+            self.unsigned(length.map_or(0, |length| length + 1));
         } else if short {
             self.out.put_i16(length.map_or(-1, |length| i16::try_from(length).unwrap_or(i16::MAX)));
         } else {
@@ -300,6 +303,21 @@ impl Writer {
     pub fn tags(&mut self) -> &mut Self {
         if self.flexible {
             self.out.put_u8(0);
+        }
+        self
+    }
+
+    /// Ends a structure: in flexible versions, with these tagged fields, whose tags count from 0.
+    pub fn tagged(&mut self, fields: &[&dyn Fn(&mut Self)]) -> &mut Self {
+        if self.flexible {
+            self.unsigned(fields.len());
+            for (tag, write) in fields.iter().enumerate() {
+                let mut field = Self { out: BytesMut::new(), flexible: true };
+                write(&mut field);
+                self.unsigned(tag);
+                self.unsigned(field.out.len());
+                self.out.put_slice(&field.out);
+            }
         }
         self
     }

@@ -54,16 +54,16 @@ impl<'a> FindCoordinator<'a> {
         &self,
         to: &mut Writer,
         v: i16,
-        find: impl Fn(&str) -> Result<&'n Node, (Code, &'n str)>,
+        find: impl Fn(&str) -> Result<&'n Node, (Code, String)>,
     ) {
         let place = |to: &mut Writer, node: Option<&Node>| match node {
             Some(node) => _ = to.i32(node.id).string(&node.host).i32(node.port.into()),
             None => _ = to.i32(-1).string("").i32(-1),
         };
-        let outcome = |to: &mut Writer, error: Option<(Code, &str)>| {
-            to.i16(error.map_or(Code::None, |(code, _)| code) as i16);
+        let outcome = |to: &mut Writer, error: Option<(Code, String)>| {
+            to.i16(error.as_ref().map_or(Code::None, |(code, _)| *code) as i16);
             if v >= 1 {
-                to.nullable_string(error.map(|(_, why)| why));
+                to.nullable_string(error.as_ref().map(|(_, why)| why.as_str()));
             }
         };
         if v >= 1 {
@@ -72,14 +72,15 @@ impl<'a> FindCoordinator<'a> {
         if v >= 4 {
             to.list(&self.keys, |to, key| {
                 let found = find(key);
-                place(to.string(key), found.ok());
+                place(to.string(key), found.as_ref().ok().copied());
                 outcome(to, found.err());
                 to.tags();
             });
         } else {
             let found = find(self.keys[0]);
+            let node = found.as_ref().ok().copied();
             outcome(to, found.err());
-            place(to, found.ok());
+            place(to, node);
         }
         to.tags();
     }

@@ -36,7 +36,7 @@ fn a_list_that_claims_more_than_there_is_reserves_nothing() {
 #[test]
 fn an_answer_has_its_length_in_front() {
     let mut to = Writer::answer(9, false, true);
-    answers::api_versions(&mut to, 3, Code::None);
+    answers::api_versions(&mut to, 3, Code::None, true);
     let bytes = to.finish();
     assert_eq!(i32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize, bytes.len() - 4);
     assert_eq!(&bytes[4..8], 9_i32.to_be_bytes());

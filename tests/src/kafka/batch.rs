@@ -3,6 +3,11 @@
 use anyhow::ensure;
 use bytes::{Buf, BufMut, Bytes};
 
+/// The attribute of a transaction's records and markers.
+pub const TRANSACTIONAL: u8 = 0x10;
+/// The attribute of a marker.
+pub const CONTROL: u8 = 0x20;
+
 /// A record as Kafka clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -45,10 +50,20 @@ pub struct Producer {
 
 /// Encodes one batch of at least one record.
 pub fn encode(records: &[Record], producer: Option<Producer>) -> Bytes {
+    encode_with(0, records, producer)
+}
+
+/// As [`encode`], for records of a transaction.
+pub fn encode_in_transaction(records: &[Record], producer: Producer) -> Bytes {
+    encode_with(TRANSACTIONAL, records, Some(producer))
+}
+
+/// As [`encode`], with any attributes.
+pub fn encode_with(attributes: u8, records: &[Record], producer: Option<Producer>) -> Bytes {
     let Producer { id, epoch, sequence } = producer.unwrap_or(Producer { id: -1, epoch: -1, sequence: -1 });
     let (count, base_ms) = (i32::try_from(records.len()).expect("a small batch"), records[0].timestamp_ms);
     let mut body = Vec::new();
-    body.put_i16(0);
+    body.put_i16(attributes.into());
     body.put_i32(count - 1);
     body.put_i64(base_ms);
     body.put_i64(records.iter().map(|record| record.timestamp_ms).fold(base_ms, i64::max));

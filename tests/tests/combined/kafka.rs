@@ -8,10 +8,12 @@ use pubsub_tests::kafka::{Connection, skip_to_first_partition};
 
 /// The error code of a broker that does not lead the partition.
 pub(crate) const NOT_LEADER: i16 = 6;
+/// The error code of a broker that does not coordinate the transaction or group.
+pub(crate) const NOT_COORDINATOR: i16 = 16;
 /// The codes after which clients repeat a request: unknown partition, no leader, timeout, no coordinator, too few replicas.
 pub(crate) const RETRIABLE: [i16; 9] = [3, 5, NOT_LEADER, 7, 14, 15, 16, 19, 20];
-/// The authorization errors for a topic, a group and the cluster.
-pub(crate) const DENIED: [i16; 3] = [29, 30, 31];
+/// The authorization errors for a topic, a group, the cluster and a transactional id.
+pub(crate) const DENIED: [i16; 4] = [29, 30, 31, 53];
 const MEMBER: &str = "member";
 
 /// The fields of all requests; each API uses those that it has.
@@ -22,11 +24,15 @@ pub(crate) struct Request {
     /// The partition's index, or the number of partitions for CreateTopics and CreatePartitions.
     pub(crate) partition: i32,
     pub(crate) offset: i64,
+    /// What is committed with the offset.
+    pub(crate) metadata: String,
     pub(crate) generation: i32,
     /// Where a reassignment moves the partition.
     pub(crate) broker: i32,
     pub(crate) wait_ms: i32,
     pub(crate) batch: Bytes,
+    /// The id and epoch of a transactional producer, whose transactional id is the group's name.
+    pub(crate) producer: Option<(i64, i16)>,
 }
 
 #[derive(Debug)]
@@ -45,6 +51,7 @@ impl Request {
             Api::OffsetCommit | Api::CreateTopics | Api::OffsetForLeaderEpoch => 2,
             Api::ListOffsets | Api::OffsetFetch | Api::DeleteTopics => 1,
             Api::DescribeConfigs | Api::DescribeLogDirs | Api::DescribeAcls => 1,
+            Api::FindCoordinator | Api::WriteTxnMarkers => 1,
             _ => 0,
         };
         let is_flexible = Api::ALL.iter().any(|(known, .., from)| *known == api && version >= *from);
@@ -55,9 +62,10 @@ impl Request {
 
     fn write<'a>(&self, api: Api, to: &'a mut Writer) -> &'a mut Writer {
         let Self { topic, group, .. } = self;
+        let transactional_id = self.producer.map(|_| group.as_str());
         match api {
             Api::Produce => self
-                .partition(to.nullable_string(None).i16(-1).i32(10_000))
+                .partition(to.nullable_string(transactional_id).i16(-1).i32(10_000))
                 .bytes(std::slice::from_ref(&self.batch)),
             Api::Fetch => {
                 to.i32(-1).i32(self.wait_ms).i32(1).i32(1 << 20).i8(0);
@@ -67,10 +75,11 @@ impl Request {
             Api::OffsetForLeaderEpoch => self.partition(to).i32(-1).i32(1),
             Api::Metadata => to.i32(1).string(topic),
             Api::OffsetCommit => {
-                self.partition(to.string(group).i32(-1).string("").i64(-1)).i64(self.offset).string("")
+                to.string(group).i32(-1).string("").i64(-1);
+                self.partition(to).i64(self.offset).string(&self.metadata)
             }
             Api::OffsetFetch => self.partition(to.string(group)),
-            Api::FindCoordinator => to.string(group),
+            Api::FindCoordinator => to.string(group).i8(transactional_id.is_some().into()),
             Api::JoinGroup => {
                 let mut subscription = Writer::bare();
                 subscription.i16(0).i32(1).string(topic).i32(-1);
@@ -87,7 +96,7 @@ impl Request {
             Api::DeleteTopics => to.i32(1).string(topic).i32(10_000),
             Api::DescribeConfigs => to.i32(1).i8(2).string(topic).no_list().i8(0),
             Api::DescribeLogDirs => to.no_list(),
-            Api::InitProducerId => to.nullable_string(None).i32(10_000),
+            Api::InitProducerId => to.nullable_string(transactional_id).i32(10_000),
             Api::SaslHandshake => to.string("PLAIN"),
             Api::SaslAuthenticate => to.bytes(&[Bytes::from_static(b"\0any\0pst_never-created")]),
             Api::ApiVersions | Api::ListGroups => to,
@@ -128,6 +137,25 @@ impl Request {
             Api::DescribeAcls => {
                 to.i8(1).nullable_string(None).i8(1).nullable_string(None).nullable_string(None).i8(1).i8(1)
             }
+            _ => self.write_transactional(api, to),
+        }
+    }
+
+    fn write_transactional<'a>(&self, api: Api, to: &'a mut Writer) -> &'a mut Writer {
+        let (group, (id, epoch)) = (&self.group, self.producer.unwrap_or_default());
+        match api {
+            Api::AddPartitionsToTxn => self.partition(to.string(group).i64(id).i16(epoch)),
+            Api::AddOffsetsToTxn => to.string(group).i64(id).i16(epoch).string(group),
+            Api::TxnOffsetCommit => {
+                self.partition(to.string(group).string(group).i64(id).i16(epoch)).i64(self.offset).string("")
+            }
+            Api::EndTxn => to.string(group).i64(id).i16(epoch).i8(1),
+            Api::WriteTxnMarkers => {
+                self.partition(one(to).i64(id).i16(epoch).i8(0)).tags().i32(0).tags().tags()
+            }
+            Api::DescribeProducers => self.partition(to).tags().tags(),
+            Api::DescribeTransactions => one(to).string(group).tags(),
+            Api::ListTransactions => to.list(&[(); 0], |_, ()| {}).list(&[(); 0], |_, ()| {}).tags(),
             other => panic!("add a request for {other:?}"),
         }
     }
@@ -178,7 +206,20 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
             _ = (skip_length(from)?, from.string()?, skip_length(from)?, from.i32()?);
         }
         Api::OffsetCommit => skip_to_first_partition(from)?,
-        Api::Fetch | Api::ElectLeaders => {
+        Api::WriteTxnMarkers => {
+            _ = (
+                skip_length(from)?,
+                from.i64()?,
+                skip_length(from)?,
+                from.string()?,
+                skip_length(from)?,
+                from.i32()?,
+            );
+        }
+        Api::DescribeProducers => {
+            _ = (from.i32()?, skip_length(from)?, from.string()?, skip_length(from)?, from.i32()?);
+        }
+        Api::Fetch | Api::ElectLeaders | Api::AddPartitionsToTxn | Api::TxnOffsetCommit => {
             from.i32().and_then(|_throttle_ms| skip_to_first_partition(from))?
         }
         Api::OffsetForLeaderEpoch => _ = (from.i32()?, from.i32()?, from.string()?, from.i32()?),
@@ -190,9 +231,14 @@ fn read(api: Api, from: &mut Reader<'_>) -> Result<(i16, i64), Malformed> {
         | Api::DescribeLogDirs
         | Api::AlterConfigs
         | Api::IncrementalAlterConfigs
+        | Api::DescribeTransactions
         | Api::ConsumerGroupDescribe => _ = (from.i32()?, skip_length(from)?),
         Api::DescribeGroups
         | Api::InitProducerId
+        | Api::FindCoordinator
+        | Api::AddOffsetsToTxn
+        | Api::EndTxn
+        | Api::ListTransactions
         | Api::ListPartitionReassignments
         | Api::DescribeCluster
         | Api::DescribeAcls

@@ -10,7 +10,7 @@ mod rows;
 mod world;
 
 use crate::caller::{Caller, NO_BODY, items, until};
-use crate::kafka::{DENIED, NOT_LEADER, RETRIABLE};
+use crate::kafka::{DENIED, NOT_COORDINATOR, NOT_LEADER, RETRIABLE};
 use anyhow::{Context, Result, ensure};
 use futures::StreamExt;
 use principals::{Principal, READ};
@@ -135,6 +135,9 @@ impl Matrix {
         if let Some((operation, body)) = row.preparation {
             self.world.admin.call(via, &fixture.fill(operation), &fixture.json(body)).await?;
         }
+        if row.has_transaction {
+            fixture.begin_transaction(&self.world.admin).await?;
+        }
         if row.has_member {
             let api = match row.operation {
                 Operation::Kafka(Api::ConsumerGroupDescribe) => Api::ConsumerGroupHeartbeat,
@@ -180,7 +183,9 @@ fn is_service(row: &Row, fixture: &Fixture, role: Role, outcome: &Outcome) -> bo
 async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result<Outcome> {
     let route = match row.operation {
         Operation::Http(route) => route,
-        Operation::Kafka(Api::ListGroups) => return list_groups(caller, fixture).await,
+        Operation::Kafka(api @ (Api::ListGroups | Api::ListTransactions)) => {
+            return list(caller, api, fixture).await;
+        }
         Operation::Kafka(api) => return send_kafka(caller, via, api, fixture).await,
     };
     let operation =
@@ -209,11 +214,11 @@ async fn send(caller: &Caller, via: u32, row: &Row, fixture: &Fixture) -> Result
     Ok(Outcome::Http { status, body })
 }
 
-/// A broker lists only the groups that it coordinates, so clients merge the lists of all brokers.
-async fn list_groups(caller: &Caller, fixture: &Fixture) -> Result<Outcome> {
+/// A broker lists only what it coordinates, so clients merge the lists of all brokers.
+async fn list(caller: &Caller, api: Api, fixture: &Fixture) -> Result<Outcome> {
     let mut merged = String::new();
     for via in caller.cluster.ids() {
-        match send_kafka(caller, via, Api::ListGroups, fixture).await? {
+        match send_kafka(caller, via, api, fixture).await? {
             Outcome::Kafka { code: 0, body } => merged += &body,
             refused => {
                 ensure!(merged.is_empty(), "only broker {via} responded with {refused}");
@@ -224,11 +229,14 @@ async fn list_groups(caller: &Caller, fixture: &Fixture) -> Result<Outcome> {
     Ok(Outcome::Kafka { code: 0, body: merged })
 }
 
-async fn send_kafka(caller: &Caller, via: u32, api: Api, fixture: &Fixture) -> Result<Outcome> {
+async fn send_kafka(caller: &Caller, mut via: u32, api: Api, fixture: &Fixture) -> Result<Outcome> {
     until("a final error code", async || {
         let Ok(response) = fixture.request(api).send(&mut caller.connect(via).await?, api).await else {
             return Ok(Outcome::Disconnected);
         };
+        if response.code == NOT_COORDINATOR {
+            via = via % 3 + 1;
+        }
         let is_final =
             !RETRIABLE.contains(&response.code) || (response.code == NOT_LEADER && via != fixture.leader);
         ensure!(is_final, "error code {}", response.code);

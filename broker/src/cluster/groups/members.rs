@@ -19,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 type Responder<T> = oneshot::Sender<Result<T, MemberError>>;
 
 enum Message {
-    Request(Request, Responder<Reply>),
+    /// With whether it may be forwarded to another broker's coordinator.
+    Request(Request, bool, Responder<Reply>),
     Assignment(MemberId, i32, Responder<Assignment>),
 }
 
@@ -44,7 +45,12 @@ impl Members {
     }
 
     pub(crate) async fn request(&self, request: Request) -> Result<Reply, MemberError> {
-        self.send(|reply| Message::Request(request, reply)).await
+        self.request_with(request, true).await
+    }
+
+    /// As [`Members::request`]; see [`ask_with`].
+    pub(crate) async fn request_with(&self, request: Request, forward: bool) -> Result<Reply, MemberError> {
+        self.send(|reply| Message::Request(request, forward, reply)).await
     }
 
     async fn send<T>(&self, message: impl FnOnce(Responder<T>) -> Message) -> Result<T, MemberError> {
@@ -59,13 +65,13 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
     let (mut waiting, mut calls, mut tickets) = (HashMap::new(), FuturesUnordered::new(), 0);
     loop {
         // A failed send means that the client has disconnected.
-        let input = tokio::select! {
-            Some(response) = calls.next() => response,
+        let (input, forward) = tokio::select! {
+            Some(response) = calls.next() => (response, true),
             message = inbox.recv() => match message {
-                Some(Message::Request(request, reply)) => {
+                Some(Message::Request(request, forward, reply)) => {
                     tickets += 1;
                     waiting.insert(tickets, reply);
-                    Input::Request(Ticket(tickets), request)
+                    (Input::Request(Ticket(tickets), request), forward)
                 }
                 Some(Message::Assignment(member, generation, reply)) => {
                     let _ = reply.send(members.assignment(&member, generation));
@@ -81,7 +87,8 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
             match action {
                 Action::Ask(call, request) => {
                     let broker = &broker;
-                    calls.push(async move { Input::Response(call, ask(broker, request).await) });
+                    calls
+                        .push(async move { Input::Response(call, ask_with(broker, request, forward).await) });
                 }
                 Action::Reply(ticket, result) => {
                     let _ = waiting.remove(&ticket.0).map(|reply| reply.send(result));
@@ -94,4 +101,17 @@ async fn run(broker: Broker, mut inbox: mpsc::Receiver<Message>) {
 /// Sends a request to its coordinator, and gives up in time for a Kafka client to retry.
 pub(crate) async fn ask(broker: &Broker, request: GroupRequest) -> Result<GroupReply, GroupError> {
     broker.group(request, Instant::now() + TIMEOUT).await
+}
+
+/// As [`ask`], but without `forward` only a coordinator on this broker serves the request.
+pub(crate) async fn ask_with(
+    broker: &Broker,
+    request: GroupRequest,
+    forward: bool,
+) -> Result<GroupReply, GroupError> {
+    if forward {
+        return ask(broker, request).await;
+    }
+    let asked = tokio::time::timeout(TIMEOUT, broker.inner.groups.here(request)).await;
+    asked.unwrap_or(Err(GroupError::Unavailable))
 }

@@ -24,7 +24,7 @@ impl Conversation {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
                 .collect();
-            let codes = match service.commit_all(&cx, &member, &all).await {
+            let codes = match service.commit_all(&cx, &member, &all, None).await {
                 Ok(results) => results.into_iter().map(outcome).collect(),
                 Err(refused) => vec![member_code(&refused); all.len()],
             };
@@ -50,12 +50,14 @@ impl Conversation {
     }
 
     pub(super) fn offset_fetch(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
-        let wanted: Vec<_> = offsets::fetch(request, v)?.into_iter().map(owned).collect();
+        let (wanted, stable) = offsets::fetch(request, v)?;
+        let wanted: Vec<_> = wanted.into_iter().map(owned).collect();
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let (mut all, mut wanted) = (Vec::new(), wanted.into_iter());
             while wanted.len() > 0 {
-                let some = wanted.by_ref().take(LOOKUPS_MAX).map(|asked| positions(&service, &cx, asked));
+                let some =
+                    wanted.by_ref().take(LOOKUPS_MAX).map(|asked| positions(&service, &cx, asked, stable));
                 all.extend(join_all(some).await);
             }
             offsets::positions(&mut to, v, &all);
@@ -64,14 +66,14 @@ impl Conversation {
     }
 }
 
-fn flat<T>(places: &Places<T>) -> impl Iterator<Item = (&str, u32, &T)> {
+pub(in crate::kafka) fn flat<T>(places: &Places<T>) -> impl Iterator<Item = (&str, u32, &T)> {
     places
         .iter()
         .flat_map(|(name, all)| all.iter().map(move |(index, it)| (name.as_str(), index.cast_unsigned(), it)))
 }
 
 /// Pairs the partitions of a request with their results, which are in the order of [`flat`].
-fn with_codes<T>(places: &Places<T>, codes: Vec<Code>) -> Places<Code> {
+pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> Places<C> {
     let mut codes = codes.into_iter();
     let of_topic = |(name, partitions): &(String, Vec<(i32, T)>)| {
         (name.clone(), partitions.iter().map(|(index, _)| *index).zip(&mut codes).collect())
@@ -87,7 +89,8 @@ fn owned((group, topics): offsets::Wanted<'_>) -> Asked {
     (group.to_owned(), topics)
 }
 
-async fn positions(service: &Service, cx: &Context, (group, wanted): Asked) -> Positions {
+/// With `stable`, an offset that an incomplete transaction has committed is an error, after which the client asks again.
+async fn positions(service: &Service, cx: &Context, (group, wanted): Asked, stable: bool) -> Positions {
     // Version 1 has no error code for the group, and a missing partition would read as "no offset".
     let refused = |error: Refused| {
         let code = member_code(&error);
@@ -95,23 +98,28 @@ async fn positions(service: &Service, cx: &Context, (group, wanted): Asked) -> P
         let topics = wanted.iter().flatten().map(|(name, indices)| (name.clone(), failed(indices)));
         Positions { group: group.clone(), code, topics: topics.collect() }
     };
-    let (GroupDescription { committed, annotations, .. }, image) =
+    let (GroupDescription { committed, annotations, pending, .. }, image) =
         match service.group_state(cx, &group, false).await {
             Ok((described, image)) => (described.unwrap_or_default(), image),
             Err(error) => return refused(error),
         };
     let mut annotations: BTreeMap<_, _> =
         annotations.into_iter().map(|(topic, index, it)| ((topic, index), it)).collect();
-    let mut known: BTreeMap<String, BTreeMap<i32, Committed>> = BTreeMap::new();
+    let mut known: BTreeMap<String, BTreeMap<i32, Result<Committed, Code>>> = BTreeMap::new();
     for (topic, partition, finished) in committed {
         let Some(entry) = image.topics.get(&topic) else { continue };
         let annotation = annotations.remove(&(topic, partition)).unwrap_or_default();
         let of_topic = known.entry(entry.name.to_string()).or_default();
-        of_topic.insert(partition.cast_signed(), Committed { next: finished + 1, annotation });
+        of_topic.insert(partition.cast_signed(), Ok(Committed { next: finished + 1, annotation }));
+    }
+    for (topic, partition) in pending.into_iter().filter(|_| stable) {
+        let Some(entry) = image.topics.get(&topic) else { continue };
+        let of_topic = known.entry(entry.name.to_string()).or_default();
+        of_topic.insert(partition.cast_signed(), Err(Code::UnstableOffsetCommit));
     }
     let topics = match wanted {
         None => {
-            let found = |(index, committed)| (index, Ok(Some(committed)));
+            let found = |(index, committed): (i32, Result<_, _>)| (index, committed.map(Some));
             known.into_iter().map(|(name, of)| (name, of.into_iter().map(found).collect())).collect()
         }
         Some(wanted) => {
@@ -122,7 +130,13 @@ async fn positions(service: &Service, cx: &Context, (group, wanted): Asked) -> P
                     Err(code) => Err(code),
                 };
                 let mut of = known.remove(&name).unwrap_or_default();
-                (name, indices.into_iter().map(|index| (index, seen.map(|()| of.remove(&index)))).collect())
+                (
+                    name,
+                    indices
+                        .into_iter()
+                        .map(|index| (index, seen.and_then(|()| of.remove(&index).transpose())))
+                        .collect(),
+                )
             };
             wanted.into_iter().map(topic).collect()
         }

@@ -7,25 +7,29 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, group as group_error};
 use pubsub_core::control::image::Image;
-use pubsub_core::group::kafka::{CONSUMER, Operation, Outcome, Summary};
+use pubsub_core::group::kafka::{Operation, Outcome, Summary};
 use pubsub_core::group::{GroupDescription, GroupError, GroupReply, GroupRequest};
-use pubsub_core::ids::{GroupId, TopicId};
+use pubsub_core::ids::GroupId;
 use pubsub_core::limits::GROUP_PARTITIONS;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Service {
+    /// Fails while a partition of the internal topic has no leader: no broker would list what it holds, as if that were gone.
+    pub(in crate::service) fn require_coordinators(&self) -> Result<(), GroupError> {
+        let image = self.broker.image().ok_or(GroupError::Unavailable)?;
+        (0..GROUP_PARTITIONS)
+            .try_for_each(|at| coordinator(&image, at).map(drop))
+            .ok_or(GroupError::Unavailable)
+    }
+
     /// Lists the groups that the caller may use: those that this broker coordinates, or with `all` every group.
     pub(crate) async fn summaries(
         &self,
         cx: &Context,
         all: bool,
     ) -> Result<Vec<(GroupId, Option<Summary>)>, Refused> {
-        // No broker would list the groups of a partition without a leader, as if they were gone.
-        let image = self.broker.image().ok_or(GroupError::Unavailable)?;
-        (0..GROUP_PARTITIONS)
-            .try_for_each(|at| coordinator(&image, at).map(drop))
-            .ok_or(GroupError::Unavailable)?;
+        self.require_coordinators()?;
         let listed = match all {
             true => ask(&self.broker, GroupRequest::List).await?,
             false => self.broker.inner.groups.here(GroupRequest::List).await?,
@@ -50,7 +54,6 @@ impl Service {
         let image = self.broker.image().ok_or(GroupError::Unavailable)?;
         match described {
             Ok(GroupReply::Described(mut described)) => {
-                hide_details(cx, &mut described, &image);
                 cx.hide_unseen(&mut described, &image);
                 Ok((Some(described), image))
             }
@@ -86,22 +89,5 @@ impl Service {
             place => place.map(drop).map_err(Refused::Topic),
         });
         Ok(results.collect())
-    }
-}
-
-/// Removes the names of topics that the caller may not see from the details of members.
-fn hide_details(cx: &Context, group: &mut GroupDescription, image: &Image) {
-    let sees =
-        |topic: &TopicId| image.topics.get(topic).is_some_and(|entry| cx.lists_topic(entry.name.as_str()));
-    let is_consumer = group.summary.as_ref().is_some_and(|summary| summary.kind == CONSUMER);
-    let hides_bytes = is_consumer
-        && !group.members.iter().flat_map(|member| &member.assigned).all(|(topic, _)| sees(topic));
-    for details in group.members.iter_mut().filter_map(|member| member.details.as_mut()) {
-        details.topics.retain(sees);
-        details.target.retain(|(topic, _)| sees(topic));
-        details.opaque.take_if(|_| hides_bytes);
-        if let Some((_, subscription)) = &mut details.subscriber {
-            subscription.names.retain(|name| cx.lists_topic(name));
-        }
     }
 }

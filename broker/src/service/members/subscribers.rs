@@ -63,7 +63,8 @@ impl Service {
     }
 }
 
-fn whole_names(pattern: &str) -> Result<Regex, regex::Error> {
+/// Compiles a client's regular expression, which must match a whole name.
+pub(crate) fn whole_names(pattern: &str) -> Result<Regex, regex::Error> {
     let compile = |pattern: &str| RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
     // Alone first, so that its parentheses cannot close the group around it.
     compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")))

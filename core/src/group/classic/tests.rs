@@ -79,6 +79,7 @@ impl World {
     fn commit(&mut self, name: &str, generation: i32, partition: u32) -> Result<(), GroupError> {
         let ((group, consumer), offsets) = (id(name), vec![(TopicPartition { topic: TOPIC, partition }, 5)]);
         match self.request(Request::Commit {
+            transaction: None,
             group,
             consumer: Some(consumer),
             generation,

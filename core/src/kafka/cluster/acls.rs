@@ -19,6 +19,7 @@ const ANY: i8 = 1;
 /// Resource types.
 const TOPIC: i8 = 2;
 const GROUP: i8 = 3;
+const TRANSACTIONAL_ID: i8 = 5;
 /// Pattern types. `MATCH` selects the patterns that apply to a name.
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
@@ -146,7 +147,12 @@ fn permissions(grant: &Grant) -> BTreeSet<(Resource, i8)> {
                 allow(TOPIC, &format!("{topic}{DEAD_LETTERS}"), on_topics);
             }
         }
-        grant.groups.iter().for_each(|group| allow(GROUP, group, on_groups));
+        let on_transactions: &[i8] =
+            if *action == Action::Publish { &[WRITE, DESCRIBE] } else { &[DESCRIBE] };
+        for group in &grant.groups {
+            allow(GROUP, group, on_groups);
+            allow(TRANSACTIONAL_ID, group, on_transactions);
+        }
     }
     all
 }
@@ -209,9 +215,19 @@ mod tests {
     }
 
     #[test]
+    fn group_patterns_cover_transactional_ids_and_publish_writes_with_them() {
+        let writes = Filter { resource_type: TRANSACTIONAL_ID, operation: WRITE, ..ALL };
+        let mut grants = grants();
+        assert!(writes.select(&grants).unwrap().is_empty());
+        grants.get_mut("billing").unwrap().allow.insert(Action::Publish);
+        let resources: Vec<_> = writes.select(&grants).unwrap().into_keys().collect();
+        assert_eq!(resources, [(TRANSACTIONAL_ID, "bill".to_owned(), PREFIXED)]);
+    }
+
+    #[test]
     fn filters_select_as_in_kafka() {
         let named = |name: &str, pattern_type| Filter { name: Some(name.to_owned()), pattern_type, ..ALL };
-        assert_eq!(names(&ALL), ["*", "ord", "orders", "orders.dead", "bill"]);
+        assert_eq!(names(&ALL), ["*", "ord", "orders", "orders.dead", "bill", "bill"]);
         assert_eq!(names(&named("orders", MATCH)), ["*", "ord", "orders"]);
         assert_eq!(names(&named("orders", ANY)), ["orders"]);
         assert_eq!(names(&named("ord", PREFIXED)), ["ord"]);

@@ -26,9 +26,16 @@ pub fn commit<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Member<'a>, Places<C
     if v <= 4 {
         let _retention_ms = from.i64()?;
     }
-    let partition = |from: &mut Reader<'a>| {
+    Ok((member, read_offsets(from, v >= 6)?))
+}
+
+pub(in crate::kafka) fn read_offsets(
+    from: &mut Reader<'_>,
+    has_epochs: bool,
+) -> Result<Places<Committed>, Malformed> {
+    let partition = |from: &mut Reader<'_>| {
         let (index, next) = (from.i32()?, from.i64()?);
-        let leader_epoch = Some(if v >= 6 { from.i32()? } else { -1 }).filter(|epoch| *epoch >= 0);
+        let leader_epoch = Some(if has_epochs { from.i32()? } else { -1 }).filter(|epoch| *epoch >= 0);
         let metadata = from.nullable_string()?.unwrap_or_default().to_owned();
         from.tags()?;
         Ok((index, Committed { next, annotation: Annotation { metadata, leader_epoch } }))
@@ -38,7 +45,7 @@ pub fn commit<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Member<'a>, Places<C
         from.tags()?;
         Ok(topic)
     });
-    Ok((member, repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last)))
+    Ok(repeats::partitions(topics?.unwrap_or_default(), repeats::keep_last))
 }
 
 /// Writes which positions were kept.
@@ -77,11 +84,11 @@ fn results(to: &mut Writer, all: &Places<Code>) {
 /// Whose positions are asked for, and of which partitions; `None`: of all that have one.
 pub type Wanted<'a> = (&'a str, Option<Vec<(&'a str, Vec<i32>)>>);
 
-/// Reads whose positions are asked for.
+/// Reads whose positions are asked for, and whether one that a transaction is about to change must be withheld.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<Wanted<'a>>, Malformed> {
+pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted<'a>>, bool), Malformed> {
     let topics = |from: &mut Reader<'a>| {
         from.list(|from| {
             let topic = (from.string()?, from.list(Reader::i32)?.unwrap_or_default());
@@ -90,7 +97,8 @@ pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<Wanted<'a>>, Malfo
         })
     };
     if v < 8 {
-        return Ok(vec![(from.string()?, topics(from)?.map(repeats::indices))]);
+        let wanted = (from.string()?, topics(from)?.map(repeats::indices));
+        return Ok((vec![wanted], v >= 7 && from.bool()?));
     }
     let groups = from.list(|from| {
         let name = from.string()?;
@@ -105,7 +113,8 @@ pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<Vec<Wanted<'a>>, Malfo
         (Some(earlier), Some(later)) => earlier.extend(later),
         (earlier, _) => *earlier = None,
     });
-    Ok(groups.into_iter().map(|(group, topics)| (group, topics.map(repeats::indices))).collect())
+    let wanted = groups.into_iter().map(|(group, topics)| (group, topics.map(repeats::indices)));
+    Ok((wanted.collect(), from.bool()?))
 }
 
 /// The positions of one group, or why they can't be told.

@@ -2,12 +2,12 @@
 //! an API without a layout or a decoder does not compile.
 
 use super::super::codec::{Malformed, Reader, Writer};
-use super::super::{Api, Head, admin, cluster, groups, requests};
+use super::super::{Api, Head, admin, cluster, groups, requests, transactions};
 use proptest::prelude::*;
 use std::fmt::Debug;
 
-/// Returns the fields of a request. `field:3-5` exists in versions 3 to 5. `[ … ]` is an array of structures, `names` and `indices`
-/// are arrays of strings and numbers.
+/// Returns the fields of a request. `field:3-5` exists in versions 3 to 5. `[ … ]` is an array of structures, `names`, `indices`
+/// and `numbers` are arrays of strings, `i32` and `i64`.
 fn layout(api: Api) -> &'static str {
     match api {
         Api::Produce => "name i16 i32 [ name [ i32 bytes ] ]",
@@ -28,7 +28,7 @@ fn layout(api: Api) -> &'static str {
         Api::CreateTopics => "[ name i32 i16 [ i32 indices ] [ name name ] ] i32 i8",
         Api::DeleteTopics => "names:0-5 [:6- name uuid ] i32",
         Api::DescribeConfigs => "[ i8 name names ] i8 i8:3-",
-        Api::DescribeLogDirs => "[ name indices ]",
+        Api::DescribeLogDirs | Api::DescribeProducers => "[ name indices ]",
         Api::ApiVersions => "name:3- name:3-",
         Api::InitProducerId => "name i32 i64:3- i16:3-",
         Api::OffsetForLeaderEpoch => "i32:3- [ name [ i32 i32 i32 ] ]",
@@ -43,10 +43,16 @@ fn layout(api: Api) -> &'static str {
         Api::DescribeAcls => "i8 name i8 name name i8 i8",
         Api::AlterConfigs => "[ i8 name [ name name ] ] i8",
         Api::IncrementalAlterConfigs => "[ i8 name [ name i8 name ] ] i8",
-        Api::DeleteGroups => "names",
+        Api::DeleteGroups | Api::DescribeTransactions => "names",
         Api::OffsetDelete => "name [ name [ i32 ] ]",
         Api::ConsumerGroupHeartbeat => "name name i32 name name i32 names name:1- name [ uuid indices ]",
         Api::ConsumerGroupDescribe => "names i8",
+        Api::AddPartitionsToTxn => "name i64 i16 [ name indices ]",
+        Api::AddOffsetsToTxn => "name i64 i16 name",
+        Api::EndTxn => "name i64 i16 i8",
+        Api::WriteTxnMarkers => "[ i64 i16 i8 [ name indices ] i32 ]",
+        Api::TxnOffsetCommit => "name name i64 i16 i32:3- name:3- name:3- [ name [ i32 i64 i32:2- name ] ]",
+        Api::ListTransactions => "names numbers i64:1- name:2-",
     }
 }
 
@@ -67,7 +73,7 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::Heartbeat => groups::Member::read(from).map(text),
         Api::SyncGroup => groups::SyncGroup::read(from, v).map(text),
         Api::LeaveGroup => groups::leave_group(from, v).map(text),
-        Api::DescribeGroups | Api::DeleteGroups | Api::ConsumerGroupDescribe => {
+        Api::DescribeGroups | Api::DeleteGroups | Api::ConsumerGroupDescribe | Api::DescribeTransactions => {
             groups::describe::names(from).map(text)
         }
         Api::ListGroups => groups::describe::Filter::read(from, v).map(|read| text((read, "orders"))),
@@ -93,7 +99,14 @@ fn decode(api: Api, from: &mut Reader<'_>, v: i16) -> Result<String, Malformed> 
         Api::DescribeCluster => cluster::DescribeCluster::read(from, v).map(|read| text((read, "orders"))),
         Api::DescribeAcls => cluster::acls::Filter::read(from).map(text),
         Api::DescribeLogDirs => admin::describe_log_dirs(from).map(text),
-        Api::InitProducerId => requests::init_producer_id(from).map(text),
+        Api::InitProducerId => transactions::InitProducerId::read(from, v).map(text),
+        Api::AddPartitionsToTxn => transactions::add_partitions(from).map(text),
+        Api::AddOffsetsToTxn => transactions::add_offsets(from).map(text),
+        Api::EndTxn => transactions::end(from).map(text),
+        Api::TxnOffsetCommit => transactions::commit_offsets(from, v).map(text),
+        Api::WriteTxnMarkers => transactions::admin::write_markers(from).map(text),
+        Api::DescribeProducers => transactions::admin::describe_producers(from).map(text),
+        Api::ListTransactions => transactions::admin::ListTransactions::read(from, v).map(text),
         Api::OffsetForLeaderEpoch => requests::epoch_ends(from, v).map(text),
         Api::SaslHandshake => requests::sasl_handshake(from).map(text),
         Api::SaslAuthenticate => requests::sasl_token(from).map(text),
@@ -121,6 +134,7 @@ fn write(mut to: Option<&mut Writer>, fields: &mut std::str::Split<'_, char>, v:
                 "bytes" => to.bytes(&["\0user\0orders".into()]),
                 "names" => to.list(&elements, |to, ()| _ = to.string("orders")),
                 "indices" => to.list(&elements, |to, ()| _ = to.i32(1)),
+                "numbers" => to.list(&elements, |to, ()| _ = to.i64(1)),
                 "[" => to.list(&elements, |to, ()| write(Some(to), &mut fields.clone(), v, times)),
                 "subscription" => {
                     let mut inner = Writer::bare();

@@ -39,6 +39,8 @@ pub(super) enum Need {
     Token,
     /// One of these sets of permissions on the topic, and these on the group.
     Grants(&'static [Permissions], Permissions),
+    /// One of these sets of permissions on the topic, and one of these on the group.
+    Either(&'static [Permissions], &'static [Permissions]),
     ReadAllTopics,
     Administrator,
 }
@@ -55,6 +57,9 @@ impl Need {
         match self {
             Self::Nothing | Self::Token => true,
             Self::Grants(any, of_group) => any.iter().any(|set| set & !topic == 0) && of_group & !group == 0,
+            Self::Either(any, of_group) => {
+                of_group.iter().any(|set| Self::Grants(any, *set).is_met_by(principal))
+            }
             Self::ReadAllTopics => matches!(principal, Principal::Wildcard(_)) && topic & READ != 0,
             Self::Administrator => false,
         }
@@ -67,6 +72,10 @@ impl Need {
             Self::Token => vec![Principal::Team { topic: NONE, group: NONE }],
             Self::Grants(any, group) => {
                 any.iter().map(|topic| Principal::Team { topic: *topic, group }).collect()
+            }
+            Self::Either(any, of_group) => {
+                let pairs = any.iter().cycle().zip(of_group);
+                pairs.map(|(topic, group)| Principal::Team { topic: *topic, group: *group }).collect()
             }
             Self::ReadAllTopics => vec![Principal::Wildcard(READ)],
             Self::Administrator => vec![Principal::Administrator],
@@ -88,7 +97,7 @@ impl Principal {
             [NONE, PUBLISH, ALL & !PUBLISH, ALL & !READ, ALL & !MANAGE]
                 .map(|topic| Self::Team { topic, group: ALL }),
         );
-        all.extend([NONE, READ, MANAGE].map(|group| Self::Team { topic: ALL, group }));
+        all.extend([NONE, PUBLISH, READ, MANAGE].map(|group| Self::Team { topic: ALL, group }));
         all.push(Self::Team { topic: NONE, group: NONE });
         all
     }

@@ -12,6 +12,12 @@ const CONSUME: Need = Need::Grants(&[READ], READ);
 const SEE_OFFSETS: Need = Need::Grants(&[PUBLISH, READ, MANAGE], READ);
 const CHANGE_OFFSETS: Need = Need::Grants(&[READ, MANAGE], MANAGE);
 const IMPORT: Need = Need::Grants(&[MANAGE | PUBLISH], NONE);
+/// A transactional id is covered by the patterns for groups. That of a fixture is the name of its group.
+const TRANSACT: Need = Need::Grants(&[NONE], PUBLISH);
+const PUBLISH_IN_TRANSACTION: Need = Need::Grants(&[PUBLISH], PUBLISH);
+const SEE_TRANSACTION: Need = Need::Either(&[NONE], &[PUBLISH, READ, MANAGE]);
+const SEE_PARTICIPANTS: Need = Need::Either(&[PUBLISH, READ, MANAGE], &[PUBLISH, READ, MANAGE]);
+const ABORT_IN_PARTITION: Need = Need::Grants(&[MANAGE], MANAGE);
 
 const MEMBER: &str = r#"{"topic": "{topic}", "group_id": "{group}", "consumer_id": "one"}"#;
 const GRANT: &str = r#"{"service_accounts": ["shop/any"], "topics": ["{topic}"], "allow": ["read"]}"#;
@@ -53,6 +59,8 @@ pub(super) struct Row {
     pub(super) preparation: Option<(&'static str, &'static str)>,
     /// Whether the group first gets a Kafka member, whom the request names.
     pub(super) has_member: bool,
+    /// Whether a transaction is first opened in the topic and the group, which the request is about.
+    pub(super) has_transaction: bool,
     /// The operation returns a list, which has this name only if the need is met.
     pub(super) lists: Option<&'static str>,
     /// The status or error code for an authorized request, unless that is 200 or 0.
@@ -60,7 +68,7 @@ pub(super) struct Row {
 }
 
 pub(super) fn rows() -> Vec<Row> {
-    [records(), groups(), topics(), cluster(), kafka_apis()].concat()
+    [records(), groups(), topics(), cluster(), kafka_apis(), transactions()].concat()
 }
 
 fn records() -> Vec<Row> {
@@ -174,7 +182,7 @@ fn kafka_apis() -> Vec<Row> {
         // The request has an unknown token.
         kafka(Api::SaslAuthenticate, Need::Nothing).result(58),
         kafka(Api::InitProducerId, Need::Token),
-        kafka(Api::FindCoordinator, Need::Token),
+        kafka(Api::FindCoordinator, Need::Either(&[NONE], &[READ, MANAGE])),
         kafka(Api::Produce, PUBLISH_TOPIC),
         kafka(Api::Fetch, READ_TOPIC),
         kafka(Api::ListOffsets, READ_TOPIC),
@@ -212,6 +220,29 @@ fn kafka_apis() -> Vec<Row> {
     ]
 }
 
+fn transactions() -> Vec<Row> {
+    let rows = [
+        kafka(Api::FindCoordinator, SEE_TRANSACTION),
+        kafka(Api::InitProducerId, TRANSACT),
+        kafka(Api::AddPartitionsToTxn, PUBLISH_IN_TRANSACTION),
+        kafka(Api::Produce, PUBLISH_IN_TRANSACTION),
+        kafka(Api::AddOffsetsToTxn, Need::Grants(&[NONE], PUBLISH | READ)),
+        kafka(Api::TxnOffsetCommit, Need::Grants(&[READ], PUBLISH | READ)),
+        kafka(Api::EndTxn, TRANSACT),
+        kafka(Api::ListTransactions, SEE_TRANSACTION).lists("{group}"),
+        kafka(Api::DescribeTransactions, SEE_TRANSACTION),
+        kafka(Api::DescribeTransactions, SEE_PARTICIPANTS).lists("{topic}"),
+        kafka(Api::DescribeProducers, READ_TOPIC),
+        kafka(Api::WriteTxnMarkers, ABORT_IN_PARTITION),
+        http("GET /admin/transactions", SEE_TRANSACTION).lists("{group}"),
+        http("POST /admin/transactions/{transactional_id}/abort", Need::Grants(&[NONE], MANAGE))
+            .instead("POST /admin/transactions/{group}/abort"),
+        http("POST /admin/transactions/abort", ABORT_IN_PARTITION)
+            .body(r#"{"topic": "{topic}", "partition": 0, "first_offset": 2}"#),
+    ];
+    rows.map(|row| Row { has_transaction: true, ..row }).into()
+}
+
 fn http(route: &'static str, need: Need) -> Row {
     row(Operation::Http(route), need)
 }
@@ -229,6 +260,7 @@ fn row(operation: Operation, need: Need) -> Row {
         instead: None,
         preparation: None,
         has_member: false,
+        has_transaction: false,
         lists: None,
         result: None,
     }
@@ -245,7 +277,9 @@ impl Row {
     pub(super) fn name(&self) -> String {
         match self.operation {
             Operation::Http(route) => format!("{route}{} {}", self.query, self.body),
-            Operation::Kafka(api) => format!("Kafka {api:?}"),
+            Operation::Kafka(api) => {
+                format!("Kafka {api:?}{}", if self.has_transaction { " in a transaction" } else { "" })
+            }
         }
     }
 
@@ -255,7 +289,7 @@ impl Row {
             Operation::Http(route) => route.starts_with("GET ") && !self.query.contains("consumer_id"),
             Operation::Kafka(api) => !WRITES.contains(&api),
         };
-        reads && self.preparation.is_none() && !self.has_member
+        reads && self.preparation.is_none() && !self.has_member && !self.has_transaction
     }
 
     fn query(self, query: &'static str) -> Self {

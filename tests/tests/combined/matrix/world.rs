@@ -9,7 +9,9 @@ use pubsub_core::access::Subject;
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::shared::{Common, Shared};
 use pubsub_tests::cluster::{SECRET, Settings};
-use pubsub_tests::kafka::batch::{Record, encode};
+use pubsub_tests::kafka::batch::{Producer, Record, encode, encode_in_transaction};
+use pubsub_tests::kafka::client::Client;
+use pubsub_tests::kafka::transactions::{Transactor, Version};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -53,6 +55,7 @@ pub(super) struct Fixture {
     pub(super) leader: u32,
     other_broker: u32,
     generation: i32,
+    producer: Option<(i64, i16)>,
 }
 
 fn ticket_of(subject: Subject) -> Option<String> {
@@ -110,7 +113,15 @@ impl World {
         self.admin
             .call(leader, "POST /commit", &json!({"topic": topic, "group_id": group, "offset": 0}))
             .await?;
-        Ok(Fixture { prefix, topic, group, leader, other_broker: self.broker(Role::Neither), generation: 0 })
+        Ok(Fixture {
+            prefix,
+            topic,
+            group,
+            leader,
+            other_broker: self.broker(Role::Neither),
+            generation: 0,
+            producer: None,
+        })
     }
 
     /// Returns everything that a request about a fixture could change, without what changes by itself.
@@ -156,7 +167,11 @@ impl Fixture {
             _ => (self.topic.clone(), 0),
         };
         let (offset, broker) = ((api == Api::DeleteRecords).into(), self.other_broker.cast_signed());
-        let (group, batch) = (self.group.clone(), encode(&[Record::of("1")], None));
+        let (group, records) = (self.group.clone(), [Record::of("1")]);
+        let batch = match self.producer {
+            Some((id, epoch)) => encode_in_transaction(&records, Producer { id, epoch, sequence: 1 }),
+            None => encode(&records, None),
+        };
         Request {
             topic,
             group,
@@ -165,8 +180,23 @@ impl Fixture {
             generation: self.generation,
             broker,
             batch,
+            producer: self.producer,
             ..Request::default()
         }
+    }
+
+    /// Opens a transaction with one record and the group, whose name is also the transactional id.
+    pub(super) async fn begin_transaction(&mut self, caller: &Caller) -> Result<()> {
+        let client = Client::new(caller.cluster.place(self.leader).kafka, caller.token.as_deref());
+        let mut producer = Transactor::new(client, &self.group, Version::One);
+        let codes = [
+            producer.start(900_000).await?,
+            producer.produce(&self.topic, 0, &[Record::of(SECRET_VALUE)]).await?.0,
+            producer.add_group(&self.group).await?,
+        ];
+        ensure!(codes == [0; 3], "{codes:?}");
+        self.producer = Some(producer.producer);
+        Ok(())
     }
 
     /// Makes `caller` the group's Kafka member.

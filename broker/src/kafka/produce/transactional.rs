@@ -1,0 +1,88 @@
+//! Verifying the transactional batches of a Produce request.
+
+use super::refused;
+use crate::kafka::outside::is_early;
+use crate::kafka::{Conversation, transactions};
+use crate::service::transactions::{NOT_ENABLED, Transactor, Verified};
+use pubsub_core::ids::{LeaderEpoch, TopicPartition};
+use pubsub_core::kafka::answers::Produced;
+use pubsub_core::kafka::requests::Produce;
+use pubsub_core::kafka::transactions::{is_version_2, producer_of};
+use pubsub_core::kafka::{Api, Code};
+use pubsub_core::record::Producer;
+use pubsub_core::record::transaction::TransactionNumber;
+use std::collections::HashMap;
+
+/// Batches that could not be verified, and that the client will send again. Those in flight behind them must not overtake them.
+/// After a change of leader, the client may have sent them elsewhere.
+pub(super) type Unverified = HashMap<TopicPartition, (LeaderEpoch, Producer)>;
+
+/// Where the transactional batches of a request may go, or why none is accepted.
+pub(super) type Verdict = Result<Verified, Produced>;
+
+/// Returns the number, if any, that a transactional batch must carry to its leader.
+pub(super) fn number_for(
+    verdict: &Verdict,
+    at: TopicPartition,
+) -> Result<Option<TransactionNumber>, Produced> {
+    let why = "an earlier batch of the transaction must be sent again first";
+    let verified = verdict.as_ref().map_err(Produced::clone)?;
+    verified.get(&at).copied().ok_or_else(|| refused(Code::NotEnoughReplicas, why))
+}
+
+impl Conversation {
+    /// Asks the coordinator once for all partitions. The next request waits meanwhile, which keeps batches in order.
+    pub(super) async fn verify(&mut self, asked: &Produce<'_>, v: i16) -> Verdict {
+        let batches = asked.topics.iter().flat_map(|(_, partitions)| partitions);
+        let producers: Vec<_> = batches.filter_map(|(_, records)| producer_of(records)).collect();
+        let Some(producer) = producers.first().copied() else { return Ok(Verified::new()) };
+        let Some(id) = asked.transactional_id else {
+            let why = "a transactional batch requires a transactional id";
+            return Err(refused(Code::TransactionalIdAuthorizationFailed, why));
+        };
+        if producers.iter().any(|other| *other != producer) {
+            let why = "the batches of a request must have the same producer id and epoch";
+            return Err(refused(Code::InvalidProducerIdMapping, why));
+        }
+        if asked.acks != -1 {
+            return Err(refused(Code::InvalidRequiredAcks, "transactions require acks=all"));
+        }
+        let batches = self.batches_in_order(asked);
+        let partitions: Vec<_> = batches.iter().map(|(at, _)| *at).collect();
+        let (service, forward) = (&self.kafka.service, self.kafka.outside.is_some());
+        let by = Transactor { id, producer, is_version_2: is_version_2(Api::Produce, v), forward };
+        let verdict =
+            service.verify_partitions(&self.cx, by, &partitions).await.map_err(
+                |why| match transactions::code(&why, Api::Produce, v) {
+                    code @ Code::NotEnoughReplicas if !service.has_transactions() => {
+                        refused(code, NOT_ENABLED)
+                    }
+                    code => refused(code, format!("the batch could not be added to its transaction: {why}")),
+                },
+            );
+        match verdict.as_ref().err().map(|refusal| refusal.code) {
+            Some(Code::NotEnoughReplicas | Code::ConcurrentTransactions) => {
+                self.producing.unverified.extend(batches)
+            }
+            _ => partitions.iter().for_each(|at| _ = self.producing.unverified.remove(at)),
+        }
+        verdict
+    }
+
+    /// Returns the transactional batches that the caller may publish, except those behind an [`Unverified`] one.
+    fn batches_in_order(&self, asked: &Produce<'_>) -> Vec<(TopicPartition, (LeaderEpoch, Producer))> {
+        let mut all = Vec::new();
+        for (name, partitions) in &asked.topics {
+            let Ok(topic) = self.kafka.service.topic_to_publish(&self.cx, name) else { continue };
+            all.extend(partitions.iter().filter_map(|(index, records)| {
+                let batch = producer_of(records).and(Producer::of_kafka(records))?;
+                let at = topic.partition(index.cast_unsigned()).ok()?;
+                let leader_epoch = topic.entry.partitions.get(usize::try_from(*index).ok()?)?.leader_epoch;
+                let failed = self.producing.unverified.get(&at).filter(|(then, _)| *then == leader_epoch);
+                (!is_early(failed.map(|(_, failed)| *failed), Some(batch)))
+                    .then_some((at, (leader_epoch, batch)))
+            }));
+        }
+        all
+    }
+}

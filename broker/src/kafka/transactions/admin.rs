@@ -1,0 +1,119 @@
+//! Requests that list, describe and abort transactions.
+
+use crate::kafka::groups::offsets::{flat, with_codes};
+use crate::kafka::{Begun, Conversation, deferred, topic_code};
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::ServiceError;
+use crate::service::members::whole_names;
+use futures::future::join_all;
+use pubsub_core::kafka::Code;
+use pubsub_core::kafka::codec::{Reader, Writer};
+use pubsub_core::kafka::groups::describe::names;
+use pubsub_core::kafka::transactions::admin::{self, Described, ListTransactions};
+use pubsub_core::wire::error::ErrorCode;
+
+/// Transactional ids of one request that are looked up at a time.
+const LOOKUPS_MAX: usize = 32;
+/// Markers in one request. Each asks every coordinator, and Kafka's tools send one.
+const MARKERS_MAX: usize = 32;
+
+impl Conversation {
+    pub(super) fn list_transactions(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
+        let (asked, (service, cx)) = (ListTransactions::read(request, v)?, self.caller());
+        // Clients ask every broker that they know.
+        let all = self.kafka.outside.is_some();
+        Ok(deferred(async move {
+            let listed = async {
+                let pattern = asked.pattern.as_deref().map(whole_names).transpose();
+                let pattern = pattern.map_err(|_| Code::InvalidRegularExpression)?;
+                // After any other code, Java's admin client gives up on this broker.
+                let listed = service.list_transactions(&cx, all).await;
+                let mut listed = listed.map_err(|_| Code::CoordinatorLoadInProgress)?;
+                listed.retain(|(id, _)| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.as_str())));
+                Ok(listed)
+            };
+            let listed = listed.await;
+            asked.respond(&mut to, listed);
+            to
+        }))
+    }
+
+    pub(super) fn describe_transactions(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
+        let (ids, (service, cx)) = (names(request)?, self.caller());
+        Ok(deferred(async move {
+            let mut results = Vec::new();
+            for some in ids.chunks(LOOKUPS_MAX) {
+                results.extend(join_all(some.iter().map(|id| describe(&service, &cx, id))).await);
+            }
+            admin::described(&mut to, &Vec::from_iter(ids.into_iter().zip(results)), crate::clock::wall_ms());
+            to
+        }))
+    }
+
+    pub(super) fn describe_producers(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
+        let (places, (service, cx)) = (admin::describe_producers(request)?, self.caller());
+        let forward = self.kafka.outside.is_some();
+        Ok(deferred(async move {
+            let mut results = Vec::new();
+            for at in Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition))) {
+                results.push(
+                    service.active_producers(&cx, at, forward).await.map_err(|error| topic_code(&error)),
+                );
+            }
+            admin::producers(&mut to, &with_codes(&places, results));
+            to
+        }))
+    }
+
+    pub(super) fn write_markers(&self, request: &mut Reader<'_>, mut to: Writer) -> Begun {
+        let (markers, (service, cx)) = (admin::write_markers(request)?, self.caller());
+        let is_too_large = markers.iter().flat_map(|(_, places)| flat(places)).count() > MARKERS_MAX;
+        Ok(deferred(async move {
+            let mut all = Vec::new();
+            for ((producer, commits), places) in markers {
+                let mut codes = Vec::new();
+                for at in Vec::from_iter(flat(&places).map(|(name, partition, ())| (name, partition))) {
+                    // Only a coordinator commits.
+                    codes.push(if commits || is_too_large {
+                        Code::InvalidRequest
+                    } else {
+                        service
+                            .abort_in_partition(&cx, at, producer)
+                            .await
+                            .err()
+                            .as_ref()
+                            .map_or(Code::None, abort_code)
+                    });
+                }
+                all.push(((producer, commits), with_codes(&places, codes)));
+            }
+            admin::markers_written(&mut to, &all);
+            to
+        }))
+    }
+}
+
+async fn describe(service: &Service, cx: &Context, id: &str) -> Result<Described, Code> {
+    let described = service.describe_transaction(cx, id).await.map_err(|error| match error.0.status {
+        401 | 403 => Code::TransactionalIdAuthorizationFailed,
+        _ => Code::CoordinatorNotAvailable,
+    })?;
+    let described = described.ok_or(Code::TransactionalIdNotFound)?;
+    let image = service.current_image().ok_or(Code::CoordinatorNotAvailable)?;
+    let topics = described.participants.topics.iter().filter_map(|(topic, partitions)| {
+        Some((image.topics.get(topic)?.name.to_string(), partitions.iter().copied().collect()))
+    });
+    let topics = topics.collect();
+    Ok((described, topics))
+}
+
+fn abort_code(error: &ServiceError) -> Code {
+    match error.code() {
+        // It is the only authorization error that clients expect here.
+        ErrorCode::Unauthenticated | ErrorCode::Forbidden => Code::ClusterAuthorizationFailed,
+        ErrorCode::Conflict => Code::InvalidTxnState,
+        ErrorCode::ProducerFenced => Code::InvalidProducerEpoch,
+        _ => topic_code(error),
+    }
+}

@@ -1,0 +1,223 @@
+//! Transactions of Kafka producers. These operations make one attempt, because producers retry by themselves.
+
+mod admin;
+mod incomplete;
+mod producers;
+
+use crate::cluster::groups::members::ask_with;
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::coordinator::patience;
+use crate::service::error::ServiceResult;
+use crate::service::members::{Refused, authorized_group, forbidden_as};
+use pubsub_core::group::transactions::{
+    InTransaction, Operation, Outcome, Participants, TRANSACTIONS_LEVEL, TransactionError, TransactionalId,
+};
+use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
+use pubsub_core::ids::TopicPartition;
+use pubsub_core::partition::Role;
+use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
+use std::collections::BTreeMap;
+use std::sync::Once;
+
+/// Why transactions are refused below [`TRANSACTIONS_LEVEL`].
+pub(crate) const NOT_ENABLED: &str = "transactions are not available yet: all brokers must be running, and ten minutes must \
+    have passed since the last broker was upgraded";
+
+/// A producer, as its request names it.
+#[derive(Clone, Copy)]
+pub(crate) struct Transactor<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) producer: ProducerEpoch,
+    /// Whether the request belongs to version 2 of the protocol, where a write adds itself to the transaction and the end raises
+    /// the epoch.
+    pub(crate) is_version_2: bool,
+    /// Whether the request may go on to another broker. Only clients that reach one address get that: a broker that wakes from a
+    /// pause would forward a request that the client has long repeated elsewhere, and it would act on the next transaction.
+    pub(crate) forward: bool,
+}
+
+/// Partitions that a producer may write to. A batch needs the number, if there is one, to open its transaction there.
+pub(crate) type Verified = BTreeMap<TopicPartition, Option<TransactionNumber>>;
+
+impl Service {
+    /// Returns whether the cluster stores transactions.
+    pub(crate) fn has_transactions(&self) -> bool {
+        self.reaches(TRANSACTIONS_LEVEL)
+    }
+
+    /// As [`Service::has_transactions`], and waits a moment in a new cluster.
+    pub(crate) async fn await_transactions(&self) -> bool {
+        static LOGGED: Once = Once::new();
+        let is_enabled = self.await_level(TRANSACTIONS_LEVEL, patience()).await;
+        if !is_enabled {
+            // Clients retry without showing the cause.
+            LOGGED.call_once(|| tracing::warn!(needs_feature_level = TRANSACTIONS_LEVEL, "{NOT_ENABLED}"));
+        }
+        is_enabled
+    }
+
+    /// Starts a producer, or gives a running one a new epoch. Earlier producers with this id are fenced.
+    pub(crate) async fn init_producer(
+        &self,
+        cx: &Context,
+        id: &str,
+        timeout_ms: u64,
+        current: Option<ProducerEpoch>,
+        forward: bool,
+    ) -> Result<ProducerEpoch, Refused> {
+        let init = Operation::Init { timeout_ms, current, random_id: random_producer_id() };
+        next_producer(self.request(authorized_id(cx, id)?, init, forward).await?)
+    }
+
+    /// Adds all of these partitions to the transaction, or none. Returns for each whether the caller may publish to it.
+    pub(crate) async fn add_partitions(
+        &self,
+        cx: &Context,
+        by: Transactor<'_>,
+        partitions: &[(&str, u32)],
+    ) -> Result<Vec<ServiceResult<TopicPartition>>, Refused> {
+        let id = authorized_id(cx, by.id)?;
+        let place = |(name, index): &(&str, u32)| self.topic_to_publish(cx, name)?.partition(*index);
+        let places: Vec<_> = partitions.iter().map(place).collect();
+        if places.iter().all(Result::is_ok) {
+            let participants = Participants::of_partitions(places.iter().flatten().copied());
+            self.request(id, Operation::Add(by.producer, participants), by.forward).await?;
+        }
+        Ok(places)
+    }
+
+    /// Adds a group, whose offsets the transaction will commit.
+    pub(crate) async fn add_group(
+        &self,
+        cx: &Context,
+        by: Transactor<'_>,
+        group: &str,
+    ) -> Result<(), Refused> {
+        let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, group)?);
+        self.request(id, Operation::Add(by.producer, Participants::of_group(group)), by.forward).await?;
+        Ok(())
+    }
+
+    /// Checks with the coordinator that batches for these partitions belong to an open transaction. Where it is already open in a
+    /// partition that is led here, the log decides. A forwarded batch may go to a later leader, so it is always checked.
+    pub(crate) async fn verify_partitions(
+        &self,
+        cx: &Context,
+        by: Transactor<'_>,
+        partitions: &[TopicPartition],
+    ) -> Result<Verified, Refused> {
+        let id = authorized_id(cx, by.id)?;
+        let is_open_here = |at: &TopicPartition| {
+            self.broker.view(*at).is_some_and(|view| {
+                let view = view.borrow();
+                !by.forward && view.role == Role::Leader && view.has_open(by.producer)
+            })
+        };
+        let (open, new): (Vec<_>, Vec<_>) = partitions.iter().copied().partition(is_open_here);
+        let mut verified: Verified = open.into_iter().map(|at| (at, None)).collect();
+        if !new.is_empty() {
+            let number = self.verify(id, by, Participants::of_partitions(new.iter().copied())).await?;
+            verified.extend(new.into_iter().map(|at| (at, Some(number))));
+        }
+        Ok(verified)
+    }
+
+    /// Checks with the coordinator that a group belongs to an open transaction, which the group's offsets are then committed in.
+    pub(super) async fn verify_group(
+        &self,
+        cx: &Context,
+        by: Transactor<'_>,
+        group: &str,
+    ) -> Result<InTransaction, Refused> {
+        let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, group)?);
+        self.require_coordinator(&group, by.forward)?;
+        let number = self.verify(id, by, Participants::of_group(group)).await?;
+        Ok(InTransaction { producer_id: by.producer.id, number })
+    }
+
+    /// Commits or aborts, and returns the producer id and epoch of the next transaction.
+    pub(crate) async fn end_transaction(
+        &self,
+        cx: &Context,
+        by: Transactor<'_>,
+        commits: bool,
+    ) -> Result<ProducerEpoch, Refused> {
+        let end = Operation::End { producer: by.producer, commits, raises_epoch: by.is_version_2 };
+        next_producer(self.request(authorized_id(cx, by.id)?, end, by.forward).await?)
+    }
+
+    async fn verify(
+        &self,
+        id: TransactionalId,
+        by: Transactor<'_>,
+        participants: Participants,
+    ) -> Result<TransactionNumber, GroupError> {
+        let operation = if by.is_version_2 { Operation::Add } else { Operation::Verify };
+        match self.transact(id, operation(by.producer, participants), true).await? {
+            Outcome::Member(number) => Ok(number),
+            _ => Err(GroupError::Unavailable),
+        }
+    }
+
+    fn require_coordinator(&self, id: &TransactionalId, forward: bool) -> Result<(), Refused> {
+        let is_elsewhere =
+            || self.coordinator_of(id.clone()).is_some_and(|coordinator| coordinator != self.id);
+        if !forward && is_elsewhere() { Err(Refused::NotCoordinator) } else { Ok(()) }
+    }
+
+    /// Serves a request that a producer has addressed to its coordinator.
+    async fn request(
+        &self,
+        id: TransactionalId,
+        operation: Operation,
+        forward: bool,
+    ) -> Result<Outcome, Refused> {
+        self.require_coordinator(&id, forward)?;
+        Ok(self.transact(id, operation, forward).await?)
+    }
+
+    /// During an upgrade this fails as if the coordinator were away, so that clients retry until it is over.
+    async fn transact(
+        &self,
+        id: TransactionalId,
+        operation: Operation,
+        forward: bool,
+    ) -> Result<Outcome, GroupError> {
+        if !self.await_transactions().await {
+            return Err(GroupError::Unavailable);
+        }
+        match ask_with(&self.broker, GroupRequest::Transaction { id: id.clone(), operation }, forward).await {
+            Ok(GroupReply::Transaction { outcome }) => Ok(outcome),
+            Ok(_) => Err(GroupError::Unavailable),
+            Err(error) => {
+                // Most responses have no place for a message.
+                if let GroupError::Transaction {
+                    cause: TransactionError::TooManyIds | TransactionError::TooLarge,
+                } = error
+                {
+                    tracing::warn!(transactional_id = id.as_str(), %error, "a transaction was refused");
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+/// Returns a new producer id.
+pub(crate) fn random_producer_id() -> u64 {
+    rand::random::<u64>() >> 1
+}
+
+/// Returns a transactional id that the caller may write with.
+fn authorized_id(cx: &Context, id: &str) -> Result<TransactionalId, Refused> {
+    cx.may_transact(id).map_err(forbidden_as(Refused::ForbiddenTransaction))?;
+    TransactionalId::try_from(id).map_err(|_| Refused::InvalidTransactionalId)
+}
+
+fn next_producer(outcome: Outcome) -> Result<ProducerEpoch, Refused> {
+    match outcome {
+        Outcome::Producer(producer) => Ok(producer),
+        _ => Err(GroupError::Unavailable.into()),
+    }
+}

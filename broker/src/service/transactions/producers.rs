@@ -1,0 +1,120 @@
+//! The producers of a partition, and aborting a transaction that is open there.
+
+use super::admin::ABORT;
+use crate::service::Service;
+use crate::service::context::Context;
+use crate::service::error::{ServiceError, ServiceResult, append as append_error};
+use crate::service::topics::Topic;
+use pubsub_core::active_producers::ActiveProducer;
+use pubsub_core::group::transactions::State;
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::partition::AppendError;
+use pubsub_core::peer::Request;
+use pubsub_core::record::transaction::{Marker, ProducerEpoch};
+use pubsub_core::wire::error::ErrorCode;
+use std::time::Duration;
+
+/// How long a partition's leader may take.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Service {
+    /// Returns the Kafka producers that this broker's replica remembers, or with `forward` the leader's.
+    ///
+    /// # Errors
+    /// 401, 403 or 404; `NOT_LEADER` without such a replica.
+    pub(crate) async fn active_producers(
+        &self,
+        cx: &Context,
+        (topic, partition): (&str, u32),
+        forward: bool,
+    ) -> ServiceResult<Vec<ActiveProducer>> {
+        let at = self.topic_to_read(cx, topic)?.partition(partition)?;
+        if forward { self.producers_at_leader(at).await } else { self.producers_here(at).await }
+    }
+
+    pub(in crate::service) async fn producers_here(
+        &self,
+        at: TopicPartition,
+    ) -> ServiceResult<Vec<ActiveProducer>> {
+        let last_batches = self.broker.inner.replicas.producers(at).await.ok_or_else(|| not_leader(at))?;
+        let view = self.broker.online_view(at).ok_or_else(|| not_leader(at))?;
+        let open = view.open_transactions().map(|open| (open.producer, open.first_offset));
+        Ok(ActiveProducer::all(last_batches, open))
+    }
+
+    async fn producers_at_leader(&self, at: TopicPartition) -> ServiceResult<Vec<ActiveProducer>> {
+        match self.leader(at) {
+            Some(leader) if leader == self.id => self.producers_here(at).await,
+            // An older broker cannot be asked.
+            Some(leader) if self.has_transactions() => {
+                self.query_peer(leader, &Request::ListProducers(at), TIMEOUT).await
+            }
+            _ => Err(not_leader(at)),
+        }
+    }
+
+    /// Aborts a producer's transaction that holds up a partition. One that a coordinator knows is aborted in all its partitions:
+    /// a marker in this one alone would let the rest commit.
+    ///
+    /// # Errors
+    /// 401, 403 or 404; `CONFLICT` if the transaction is being committed; `PRODUCER_FENCED` if it has another epoch.
+    pub(crate) async fn abort_in_partition(
+        &self,
+        cx: &Context,
+        (name, partition): (&str, u32),
+        producer: ProducerEpoch,
+    ) -> ServiceResult<()> {
+        cx.audit_if_forbidden(ABORT, name, async { cx.may_manage_topic(name) }).await?;
+        let topic = self.topic_to_describe(cx, name)?;
+        let at = topic.partition(partition)?;
+        let open = self.open_transaction(at, producer).await?;
+        let known = self.transactions(true).await?.into_iter().find(|(_, it)| it.producer.id == producer.id);
+        match known.map(|(id, it)| (id, it.state, it.producer == producer)) {
+            Some((id, State::Ongoing, true)) => self.abort(cx, id.as_str(), Some(producer)).await.map(drop),
+            Some((_, State::PrepareCommit, _)) => {
+                Err(ServiceError::new(ErrorCode::Conflict, "the transaction is being committed"))
+            }
+            Some((_, State::PrepareAbort, _)) => Ok(()),
+            // It hangs only if it was open before and after the coordinators disowned it.
+            _ if open.is_some() && open == self.open_transaction(at, producer).await? => {
+                self.abort_hanging(cx, topic, partition, producer).await
+            }
+            Some((_, State::Ongoing, false)) => Err(other_epoch()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the first offset of a producer's open transaction.
+    async fn open_transaction(
+        &self,
+        at: TopicPartition,
+        producer: ProducerEpoch,
+    ) -> ServiceResult<Option<Offset>> {
+        let all = self.producers_at_leader(at).await?;
+        match all.into_iter().find(|it| it.producer.id == producer.id && it.open_since.is_some()) {
+            Some(it) if it.producer != producer => Err(other_epoch()),
+            found => Ok(found.and_then(|it| it.open_since)),
+        }
+    }
+
+    async fn abort_hanging(
+        &self,
+        cx: &Context,
+        topic: Topic,
+        partition: u32,
+        producer: ProducerEpoch,
+    ) -> ServiceResult<()> {
+        let marker = Marker { producer, commits: false, number: None }.batch(crate::clock::trusted_ms());
+        let appended = self.append_internal(&topic, partition, marker, TIMEOUT).await;
+        cx.audit(ABORT, &format!("{}/{partition}", topic.name), appended.as_ref().err());
+        appended.map(drop)
+    }
+}
+
+fn not_leader(at: TopicPartition) -> ServiceError {
+    append_error(&AppendError::NotLeader { leader: None }, at.partition)
+}
+
+fn other_epoch() -> ServiceError {
+    ServiceError::new(ErrorCode::ProducerFenced, "the producer's open transaction has another epoch")
+}

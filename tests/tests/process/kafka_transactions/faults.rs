@@ -1,0 +1,102 @@
+//! Transactions through the loss of brokers, and through the outside port. The producer fails on any code that is not retriable.
+
+use super::admin::{list, producers, write_marker};
+use super::{UNSTABLE_OFFSET_COMMIT, VERSIONS, committed, settings, start, write};
+use pubsub_tests::cluster::shared::alone;
+use pubsub_tests::cluster::topic::Topic;
+use pubsub_tests::cluster::{Cluster, ports};
+use pubsub_tests::kafka::client::Target;
+use pubsub_tests::kafka::transactions::{Transactor, Version};
+use std::sync::Arc;
+
+async fn await_replicas(cluster: &Arc<Cluster>, topic: &str) {
+    cluster.wait_ready().await;
+    for name in ["__groups", topic] {
+        Topic::named(cluster, name).wait_isr(1, &[1, 2, 3]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_transaction_continues_when_its_coordinator_or_a_leader_is_killed() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(settings()).await);
+    for version in VERSIONS {
+        let (name, mut producer) = start(&cluster, version).await;
+        for (round, target) in (1..).zip([Target::Transaction(&name), Target::Leader(&name, 0)]) {
+            await_replicas(&cluster, &name).await;
+            write(&mut producer, &name, 0, "before").await;
+            assert_eq!(producer.commit_offset(&name, &name, 0, round).await.unwrap(), 0);
+            let port = producer.client.find(target).await.unwrap().port();
+            let killed =
+                cluster.ids().into_iter().find(|id| cluster.place(*id).kafka.port() == port).unwrap();
+            cluster.kill9(killed);
+
+            for partition in [1, 2, 0] {
+                write(&mut producer, &name, partition, "after").await;
+            }
+            producer.commit().await.unwrap();
+            assert_eq!(producer.client.offset(&name, &name, 0, true).await.unwrap(), (0, round));
+            cluster.start_broker(killed);
+        }
+        assert_eq!(committed(&mut producer.client, &name, 0).await, ["before", "after", "before", "after"]);
+        assert_eq!(committed(&mut producer.client, &name, 2).await, ["after", "after"]);
+        cluster.wait_ready().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn committed_aborted_and_open_transactions_outlast_the_loss_of_all_brokers() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(settings()).await);
+    let (name, mut producer) = start(&cluster, Version::Two).await;
+    write(&mut producer, &name, 0, "committed").await;
+    producer.commit().await.unwrap();
+    write(&mut producer, &name, 0, "aborted").await;
+    producer.abort().await.unwrap();
+    write(&mut producer, &name, 0, "open").await;
+    assert_eq!(producer.commit_offset(&name, &name, 0, 9).await.unwrap(), 0);
+
+    cluster.ids().into_iter().for_each(|id| cluster.kill9(id));
+    cluster.ids().into_iter().for_each(|id| cluster.start_broker(id));
+    await_replicas(&cluster, &name).await;
+    assert_eq!(write(&mut producer, &name, 0, "continued").await, 5);
+    assert_eq!(committed(&mut producer.client, &name, 0).await, ["committed"]);
+    assert_eq!(producer.client.offset(&name, &name, 0, true).await.unwrap().0, UNSTABLE_OFFSET_COMMIT);
+    producer.commit().await.unwrap();
+    assert_eq!(committed(&mut producer.client, &name, 0).await, ["committed", "open", "continued"]);
+    assert_eq!(producer.client.offset(&name, &name, 0, true).await.unwrap(), (0, 9));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_outside_port_serves_transactions_of_every_coordinator_and_leader() {
+    let _alone = alone().await;
+    let (cluster, outside) = (Arc::new(Cluster::ready(settings()).await), ports::free());
+    cluster.set_environment(1, &[("PUBSUB_KAFKA_OUTSIDE_PORT", &outside.port().to_string())]);
+    cluster.restart(1);
+    cluster.wait_ready().await;
+    let (name, _) = start(&cluster, Version::One).await;
+    let ids: Vec<_> = (0..6).map(|index| format!("outside-{index}")).collect();
+    let mut expected = Vec::new();
+    for (index, id) in ids.iter().enumerate() {
+        let mut producer = Transactor::init(outside, id, VERSIONS[index % 2]).await.unwrap();
+        for partition in [0, 1, 2, 0] {
+            write(&mut producer, &name, partition, id).await;
+        }
+        assert_eq!(producer.commit_offset(id, &name, 0, 3).await.unwrap(), 0);
+        let open = producers(&mut producer.client, &name, 1).await.into_iter().filter(|it| it.3 >= 0);
+        assert_eq!(Vec::from_iter(open.map(|it| it.0)), [producer.producer.0]);
+        let listed = list(&mut producer.client, Target::Broker(outside), (&["Ongoing"], &[], -1, None)).await;
+        assert_eq!(listed, (0, vec![format!("{id} Ongoing")]));
+        let offset = if index < 4 {
+            producer.commit().await.unwrap();
+            expected.push(id.clone());
+            3
+        } else {
+            assert_eq!(write_marker(&mut producer.client, &name, producer.producer, false).await, 0);
+            producer.await_state("CompleteAbort").await.unwrap();
+            -1
+        };
+        assert_eq!(producer.client.offset(id, &name, 0, true).await.unwrap(), (0, offset));
+        assert_eq!(committed(&mut producer.client, &name, 2).await, expected);
+    }
+}

@@ -1,0 +1,90 @@
+//! Offsets in a transaction are fenced by the consumer's membership.
+
+use super::{CLUSTER, VERSIONS, start};
+use bytes::Bytes;
+use pubsub_core::kafka::Api;
+use pubsub_core::kafka::codec::Writer;
+use pubsub_tests::kafka::client::{Client, Target};
+use pubsub_tests::kafka::transactions::Commit;
+
+const ILLEGAL_GENERATION: i16 = 22;
+const UNKNOWN_MEMBER_ID: i16 = 25;
+
+/// Joins the group `name` for the topic `name`, with the consumer protocol if there is no assignor. Returns the member id and its
+/// generation or epoch.
+async fn join(client: &mut Client, name: &str, assignor: Option<&str>) -> (String, i32) {
+    let Some(assignor) = assignor else {
+        let joined = client.call(
+            Target::Group(name),
+            (Api::ConsumerGroupHeartbeat, 0),
+            |to| {
+                to.string(name)
+                    .string("member")
+                    .i32(0)
+                    .nullable_string(None)
+                    .nullable_string(None)
+                    .i32(300_000);
+                to.list(&[name], |to, name| _ = to.string(name))
+                    .nullable_string(None)
+                    .list(&[], |_, (): &()| {})
+                    .tags()
+            },
+            |from| {
+                let (_throttle_ms, code, _message) = (from.i32()?, from.i16()?, from.nullable_string()?);
+                Ok((code, (from.nullable_string()?.unwrap_or_default().to_owned(), from.i32()?)))
+            },
+        );
+        let (code, member) = joined.await.unwrap();
+        assert_eq!(code, 0);
+        return member;
+    };
+    let mut subscription = Writer::bare();
+    subscription.i16(0).i32(1).string(name).i32(-1);
+    let subscription: [Bytes; 1] = [subscription.into_bytes()];
+    let joined = client.call(
+        Target::Group(name),
+        (Api::JoinGroup, 0),
+        |to| {
+            to.string(name)
+                .i32(300_000)
+                .string("")
+                .string("consumer")
+                .i32(1)
+                .string(assignor)
+                .bytes(&subscription)
+        },
+        |from| {
+            let (code, generation, _assignor, _leader) =
+                (from.i16()?, from.i32()?, from.string()?, from.string()?);
+            Ok((code, (from.string()?.to_owned(), generation)))
+        },
+    );
+    let (code, member) = joined.await.unwrap();
+    assert_eq!(code, 0);
+    member
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_current_member_or_none_commits_in_every_kind_of_group() {
+    let cluster = CLUSTER.get().await;
+    // The member that assigns has not sent its assignment yet, which must not fail a transaction.
+    for (assignor, version) in
+        [Some("range"), Some("stream"), None].into_iter().zip(VERSIONS.into_iter().cycle())
+    {
+        let (name, mut producer) = start(&cluster, version).await;
+        let (id, generation) = join(&mut producer.client, &name, assignor).await;
+        let commit = |member, next| Commit { group: &name, topic: &name, member, next, ..Commit::default() };
+
+        assert_eq!(producer.commit_with(commit(None, 1)).await.unwrap(), 0, "{assignor:?}");
+        assert_eq!(
+            producer.commit_with(commit(Some((&id, generation)), 2)).await.unwrap(),
+            0,
+            "{assignor:?}"
+        );
+        let other = producer.commit_with(commit(Some((&id, generation + 7)), 3)).await.unwrap();
+        let unknown = producer.commit_with(commit(Some(("stranger", generation)), 4)).await.unwrap();
+        assert_eq!((other, unknown), (ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID), "{assignor:?}");
+        producer.commit().await.unwrap();
+        assert_eq!(producer.client.offset(&name, &name, 0, true).await.unwrap(), (0, 2), "{assignor:?}");
+    }
+}
