@@ -11,7 +11,7 @@ const FIELDS = [
   ['min_isr', 'Minimum in-sync replicas', 'With fewer, publishes fail.'],
   ['retention_ms', 'Retention time (ms)', 'Empty: unlimited.'],
   ['retention_bytes', 'Retention per partition (bytes)', 'Empty: unlimited.'],
-  ['max_record_bytes', 'Maximum record size (bytes)', 'Empty: 1048576.'],
+  ['max_record_bytes', 'Maximum record size (bytes)', 'Empty: 1048576. At most 10485760.'],
 ];
 
 /** @param {Topic} topic */

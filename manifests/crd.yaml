@@ -114,7 +114,7 @@ spec:
                 - Disabled
                 type: string
               maxRecordBytes:
-                description: Maximum size of a record in bytes, for example 512Ki or 1Mi. Defaults to the brokers' limit.
+                description: Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
                 maxLength: 16
                 nullable: true
                 pattern: ^[1-9][0-9]{0,11}(Ki|Mi|Gi|Ti|k|M|G|T)?$

@@ -147,7 +147,7 @@ compatibility() {
     together install_python install_javascript
     PUBSUB_PROGRAM=$released together python_against_brokers javascript_against_brokers
     PUBSUB_PROGRAM=$released PUBSUB_CLI=$current PUBSUB_RUST_DRIVER=$(dirname "$current")/pubsub-scenario-driver \
-        counted pytest_in "$root/clients/scenarios" test_scenarios.py
+        counted pytest_in "$root/clients/scenarios" test_scenarios.py -k 'not large_record'
 
     printf '== clients of the last release, these brokers\n'
     # The released CLI stands for the released Rust client, which it is built on.

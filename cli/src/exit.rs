@@ -94,7 +94,8 @@ fn hint_for(code: ErrorCode) -> Option<&'static str> {
             "every partition already has a consumer in this group: stop one, or use another --group-id"
         }
         "RECORD_TOO_LARGE" => {
-            "a record holds at most 1 MiB: store the payload elsewhere and publish a reference to it"
+            "a record holds at most 1 MiB by default: allow up to 10 MiB with `pubsub topic alter NAME \
+             --max-record-bytes 10Mi`, or store the payload elsewhere and publish a reference to it"
         }
         "STORAGE_FULL" => "free up disk space on the broker, or lower the topic's retention",
         "UNAUTHENTICATED" => {

@@ -128,7 +128,7 @@ pub(crate) struct CreateArgs {
     /// Keep only the newest record of each key
     #[arg(long)]
     compact: bool,
-    /// Reject records larger than this, such as 65536 or 64Ki [default and maximum: 1Mi]
+    /// Reject records larger than this, such as 65536 or 64Ki [default: 1Mi, maximum: 10Mi]
     #[arg(long, value_name = "BYTES", value_parser = size)]
     max_record_bytes: Option<u64>,
     /// How brokers compress batches that arrive uncompressed

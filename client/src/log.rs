@@ -5,7 +5,8 @@ use pubsub_core::ids::Offset;
 use pubsub_core::limits::POLL_RECORDS_MAX;
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use pubsub_core::wire::client::{
-    BATCH_MEDIA_TYPE, EXPECTED_OFFSET_HEADER, HIGH_WATERMARK_HEADER, LOG_END_HEADER, PublishedBatch,
+    BATCH_MEDIA_TYPE, EXPECTED_OFFSET_HEADER, HIGH_WATERMARK_HEADER, LARGE_BATCH_MEDIA_TYPE, LOG_END_HEADER,
+    PublishedBatch,
 };
 use pubsub_core::wire::error::ErrorCode;
 use reqwest::Method;
@@ -41,7 +42,7 @@ impl PartitionLog {
         Self { transport, topic: topic.to_owned(), partition }
     }
 
-    /// Returns batches from an offset on, `None`: from the first that is kept; at most about 4 MiB. Where one broker's copy is
+    /// Returns batches from an offset on, `None`: from the first that is kept; about 4 MiB, or one large record. Where one broker's copy is
     /// damaged, the others are asked.
     ///
     /// # Errors
@@ -55,7 +56,7 @@ impl PartitionLog {
             .query("from", from.map_or("earliest".to_owned(), |offset| offset.to_string()))
             .query("max_records", POLL_RECORDS_MAX)
             .query("wait_ms", if from.is_some() { WAIT_MS } else { 0 })
-            .header("accept", HeaderValue::from_static(BATCH_MEDIA_TYPE));
+            .header("accept", HeaderValue::from_static(LARGE_BATCH_MEDIA_TYPE));
         let mut answer = self.transport.send(request.clone()).await;
         if answer.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::CorruptRecord)) {
             for broker in self.transport.brokers() {

@@ -12,7 +12,7 @@ pub use batch::{BatchProducer, Ticket};
 use crate::record::{Bodies, NewRecord, RecordError};
 use crate::transport::{Answer, CallError, Effect, Request, Transport, segment};
 use lanes::Lanes;
-use pubsub_core::limits::RECORD_BYTES_MAX;
+use pubsub_core::limits::{LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX};
 use pubsub_core::partition::Acks;
 use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::client::{
@@ -112,9 +112,10 @@ pub enum PublishError {
     /// It may or may not have been published.
     #[error("possibly published: {0}")]
     Unknown(#[source] CallError),
-    /// It was not sent: larger than a broker takes.
+    /// It was not sent: larger than its topic accepts.
     #[error(
-        "not published: the record has {bytes} bytes of key, headers and value, the limit is {RECORD_BYTES_MAX}"
+        "not published: the record has {bytes} bytes of key, headers and value, the limit is {RECORD_BYTES_MAX} \
+         or the topic's max_record_bytes"
     )]
     TooLarge {
         /// Bytes of key, headers and value.
@@ -165,8 +166,8 @@ impl Producer {
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
     pub async fn publish(&self, record: &NewRecord) -> Result<Delivery, PublishError> {
-        check(record)?;
         let begun = Instant::now();
+        self.check(record, begun).await?;
         let partition = match (self.config.partition, &self.lanes) {
             (None, Some(lanes)) => {
                 let partitions = self.partitions(lanes, begun).await?;
@@ -193,7 +194,8 @@ impl Producer {
         Ok(Delivery { due_ms: Some(delayed.due_ms), ..delivery })
     }
 
-    /// Publishes records in one request, all or none of those of one partition; the answer has their order.
+    /// Publishes records in one request, all or none of those of one partition; the answer has their order. Several records for
+    /// one partition may have 4 MiB together.
     ///
     /// # Errors
     /// See [`PublishError`]. Records that go to several partitions may be published in part
@@ -202,10 +204,10 @@ impl Producer {
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
     pub async fn publish_many(&self, records: &[NewRecord]) -> Result<Vec<Delivery>, PublishError> {
-        for record in records {
-            check(record)?;
-        }
         let begun = Instant::now();
+        for record in records {
+            self.check(record, begun).await?;
+        }
         let (None, Some(lanes)) = (self.config.partition, &self.lanes) else {
             return self.send_many(self.config.partition, begun, records.iter()).await;
         };
@@ -232,6 +234,18 @@ impl Producer {
         Ok(deliveries.into_iter().flatten().collect())
     }
 
+    /// Refuses a record that is too large, without sending it. For one above the default limit, it asks for the topic's limit.
+    async fn check(&self, record: &NewRecord, begun: Instant) -> Result<(), PublishError> {
+        let Err(RecordError::TooLarge { bytes }) = record.check() else { return Ok(()) };
+        if bytes > LARGE_RECORD_BYTES_MAX {
+            return Err(PublishError::TooLarge { bytes });
+        }
+        // Otherwise the broker decides, or the publish fails for the same reason.
+        let Ok(topic) = self.describe(begun).await else { return Ok(()) };
+        let most = topic.config.max_record_bytes.unwrap_or(RECORD_BYTES_MAX);
+        if bytes > most { Err(PublishError::TooLarge { bytes }) } else { Ok(()) }
+    }
+
     /// Returns for how long tries may still begin of a publish that has `begun`.
     fn left(&self, begun: Instant) -> Duration {
         let deadline = self.config.deadline.unwrap_or(self.transport.config().retry.deadline);
@@ -249,12 +263,15 @@ impl Producer {
 
     /// Asks how many partitions the topic has.
     async fn learn(&self, lanes: &Lanes, begun: Instant) -> Result<u32, PublishError> {
-        let path = format!("/admin/topics/{}", segment(&self.topic));
-        let request = Request::get(path).deadline(self.left(begun));
-        let topic: Partitions = self.transport.json(request).await.map_err(PublishError::No)?;
+        let topic = self.describe(begun).await?;
         lanes.learn_partitioner(topic.config.partitioner);
         lanes.learn(Some(topic.partition_count));
         Ok(topic.partition_count)
+    }
+
+    async fn describe(&self, begun: Instant) -> Result<Description, PublishError> {
+        let request = Request::get(format!("/admin/topics/{}", segment(&self.topic)));
+        self.transport.json(request.deadline(self.left(begun))).await.map_err(PublishError::No)
     }
 
     async fn send_many(
@@ -356,16 +373,17 @@ impl Producer {
 
 /// The part of a topic's description that a producer needs.
 #[derive(serde::Deserialize)]
-struct Partitions {
+struct Description {
     partition_count: u32,
     #[serde(default)]
-    config: Partitioning,
+    config: Settings,
 }
 
 #[derive(Default, serde::Deserialize)]
-struct Partitioning {
+struct Settings {
     #[serde(default)]
     partitioner: Partitioner,
+    max_record_bytes: Option<usize>,
 }
 
 fn acks_text(acks: Acks) -> &'static str {
@@ -373,12 +391,5 @@ fn acks_text(acks: Acks) -> &'static str {
         Acks::All => "all",
         Acks::Leader => "leader",
         Acks::None => "none",
-    }
-}
-
-fn check(record: &NewRecord) -> Result<(), PublishError> {
-    match record.check() {
-        Err(RecordError::TooLarge { bytes }) => Err(PublishError::TooLarge { bytes }),
-        Ok(()) | Err(RecordError::NotJson(_)) => Ok(()),
     }
 }

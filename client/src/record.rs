@@ -17,8 +17,10 @@ pub enum RecordError {
     /// Not JSON, or a value that JSON has no form for.
     #[error("the value is not JSON: {0}")]
     NotJson(#[source] serde_json::Error),
-    /// Larger than a broker takes.
-    #[error("the record is too large: it has {bytes} bytes, and the limit is {RECORD_BYTES_MAX} bytes")]
+    /// Larger than the default limit of a topic.
+    #[error(
+        "the record is too large: it has {bytes} bytes, and the default limit is {RECORD_BYTES_MAX} bytes"
+    )]
     TooLarge {
         /// Bytes of key, headers and value.
         bytes: usize,
@@ -167,7 +169,7 @@ impl NewRecord {
             + self.headers.as_ref().map_or(0, |headers| headers.get().len())
     }
 
-    /// Checks the size, so that one record that no broker takes does not fail the batch that it is in.
+    /// Checks the size against the limit of a topic that does not set `max_record_bytes`. Producers check it themselves.
     ///
     /// # Errors
     /// [`RecordError::TooLarge`].

@@ -101,10 +101,10 @@ class Program:
 
         def printed() -> bool | None:
             ended = self.process.poll() is not None
-            assert line in self.lines or not ended, f"it exited without printing {line!r}"
+            assert line in self.lines or not ended, f"it exited without printing {line!r:.200}"
             return line in self.lines or None
 
-        eventually(f"it prints {line!r}", printed, TIMEOUT)
+        eventually(f"it prints {line!r:.200}", printed, TIMEOUT)
 
     def logs(self, text: str) -> None:
         """Wait for a text in its log."""
@@ -120,7 +120,7 @@ class Program:
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         self.process.wait()
-        written = f"$ {' '.join(map(str, self.process.args))}\n{self._output.read_text()}{self.errors}"  # type: ignore[arg-type]
+        written = f"$ {' '.join(map(str, self.process.args))}\n{self._output.read_text()[-20_000:]}{self.errors}"  # type: ignore[arg-type]
         self._directory.cleanup()
         return written
 
@@ -139,9 +139,9 @@ class Topic:
         assert response.is_success or method == "GET", response.text
         return response.json()
 
-    def create(self, *values: str) -> Topic:
+    def create(self, *values: str, **more: int) -> Topic:
         """Create it with some records."""
-        settings = {"name": self.name, "partitions": 1, "replication_factor": len(self._cluster.urls)}
+        settings = {"name": self.name, "partitions": 1, "replication_factor": len(self._cluster.urls), **more}
         self._request("POST", "/admin/topics?wait=ready", json=settings)
         if values:
             self.publish(*values)

@@ -48,6 +48,19 @@ def round_trip(actor: Actor) -> Faults:
     yield from ()
 
 
+def large_record(actor: Actor) -> Faults:
+    actor.topic.create(max_record_bytes=10 << 20)
+    publisher, consumer, worker = actor.start("publish"), actor.start("consume"), actor.start("work")
+    for each in ("before", 'abc-"def"-' * (1 << 20), "after"):
+        publisher.send(each)
+        consumer.prints(each)
+        worker.prints(f"done {each}")
+    assert publisher.outcome() == "stored"
+    actor.topic.is_finished(actor.topic.readers, 3)
+    actor.topic.is_finished(actor.topic.workers, 3)
+    yield from ()
+
+
 def failover_from_one_address(actor: Actor) -> Faults:
     publisher, consumer, worker = pipeline(actor)
     yield kill_first_broker
@@ -170,6 +183,7 @@ TABLE = {
         # First, so that the others run while it waits.
         Scenario(long_outage),
         Scenario(round_trip),
+        Scenario(large_record),
         Scenario(failover_from_one_address, brokers=3),
         Scenario(foreign_cluster, tunnelled=True),
         Scenario(recreated_cluster),

@@ -2,10 +2,9 @@
 
 use crate::group::kafka::OFFSET_METADATA_BYTES_MAX;
 use crate::ids::{ConsumerId, GroupId, LeaderEpoch, Offset, Reader, TopicId, TopicPartition};
-use crate::later::records::{Entry, Wait, push_wait};
+use crate::later::records::{Entry, Wait, bytes_max, push_wait};
 use crate::limits::{
-    LATER_BATCH_BYTES_MAX, LATER_DELAY_MS_MAX, LATER_DELIVERY_REQUESTS_MAX, POLL_BYTES_MAX, WORK_HELD_MAX,
-    WORK_OPEN_MAX,
+    LATER_DELAY_MS_MAX, LATER_DELIVERY_REQUESTS_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX,
 };
 use crate::record::{Batch, BatchBuilder, BatchError, Producer, Record};
 use base64::Engine;
@@ -366,11 +365,11 @@ impl DelayedImport {
                 STANDARD.decode(&one.batch).map_err(|_| ImportError::Invalid("batch must be Base64"))?;
             let records = checked(bytes.into(), index)?;
             if !records.is_plain()
-                || records.bytes().len() > LATER_BATCH_BYTES_MAX
+                || records.bytes().len() > bytes_max(&records, true)
                 || one.partition != to.partition
             {
                 return Err(ImportError::Invalid(
-                    "delayed batches must be uncompressed, under 4 MiB and all for the same partition",
+                    "delayed batches must be uncompressed, under 4 MiB (12 MiB with one record) and all for the same partition",
                 ));
             }
             let delay_ms =

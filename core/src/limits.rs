@@ -6,14 +6,20 @@ pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 pub const GROUP_NAME_BYTES_MAX: usize = 255;
 /// Longest name of one of the consumers that share a consumer id, bytes.
 pub const INSTANCE_BYTES_MAX: usize = 64;
-/// Largest single record (key, headers and value together), bytes.
+/// Largest record (key, headers and value together) of a topic that sets no limit, bytes.
 pub const RECORD_BYTES_MAX: usize = 1 << 20;
-/// Largest `max.message.bytes`: Kafka's default. It counts a batch's framing, so no larger record than ours fits into it.
-pub const KAFKA_MESSAGE_BYTES_MAX: i64 = (1 << 20) + 12;
+/// Largest `max_record_bytes`.
+pub const LARGE_RECORD_BYTES_MAX: usize = 10 << 20;
+/// Largest key and headers of a record together, bytes. Readers parse them, and JSON escapes make a key up to six times as long.
+pub const KEY_AND_HEADERS_BYTES_MAX: usize = RECORD_BYTES_MAX;
+/// Largest `max.message.bytes`. Like Kafka's default, it includes 12 bytes for a batch's offset and length.
+pub const KAFKA_MESSAGE_BYTES_MAX: i64 = (10 << 20) + 12;
 /// Longest value of a Kafka topic setting, bytes: a list of throttled replicas, which every image holds.
 pub const KAFKA_SETTING_BYTES_MAX: usize = 32_000;
-/// Largest record batch as stored and replicated, bytes. One replication request always holds at least one.
+/// Largest ordinary record batch, bytes. One replication request always holds at least one.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Largest batch of a topic that allows large records, bytes: the largest record with its JSON escapes. It fits into a request.
+pub const LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX;
 /// Most records in one batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
 /// Largest request body on the client port, bytes: one batch and its JSON overhead.
@@ -109,7 +115,7 @@ pub const STREAM_PIECE_BYTES: usize = 256 << 10;
 /// Bytes of an item of a replication request without its batches, at most.
 pub const REPLICATE_ITEM_BYTES: usize = 64;
 /// Largest body of a replication request, bytes: a full one, or one with a single largest batch.
-pub const REPLICATE_BODY_BYTES_MAX: usize = REPLICATE_BYTES_MAX + BATCH_BYTES_MAX;
+pub const REPLICATE_BODY_BYTES_MAX: usize = REPLICATE_BYTES_MAX + LARGE_BATCH_BYTES_MAX;
 /// Bytes read from disk at once for a follower that is behind; one batch always fits.
 pub const LOAD_BYTES_MAX: usize = 1 << 20;
 /// Partitions read from disk at the same time for one follower's broker, read and not yet sent ones together.
@@ -133,6 +139,8 @@ pub const LATER_DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 pub const LATER_WAITING_MAX: usize = 500_000;
 /// Largest batch of delayed records, bytes: with a frame around it, it is a record of the internal topic.
 pub const LATER_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;
+/// The same for one large record. A restore sends it as Base64 in one request.
+pub const LATER_LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX / 4 * 3 - 1_024;
 /// Bytes that a partition of the internal topic may hold besides twice what waits: then what has waited longest is moved to its
 /// end, and the log is cut before the rest.
 pub const LATER_LOG_SPARE_BYTES: u64 = 4 << 20;
@@ -175,8 +183,11 @@ pub const BODY_DISCARDED_MAX: usize = 64 << 20;
 /// Largest answer that is taken over from another broker, bytes: a full page and one more record, which escapes in JSON make up to
 /// six times as large.
 pub const FORWARD_ANSWER_BYTES_MAX: usize = POLL_BYTES_MAX + 6 * RECORD_BYTES_MAX + (1 << 20);
-/// Longest body of a frame between brokers: the longest request of a client, with its head.
-pub const LINK_BODY_BYTES_MAX: usize = BODY_BYTES_MAX + (64 << 10);
+/// Largest response to a typed request of another broker, bytes: a full page and one large batch.
+pub const PEER_RESPONSE_BYTES_MAX: usize = POLL_BYTES_MAX + LARGE_BATCH_BYTES_MAX + (1 << 20);
+/// Longest body of a frame between brokers. Older brokers accept a client's longest request with its head, and only large batches
+/// make a frame longer than that.
+pub const LINK_BODY_BYTES_MAX: usize = PEER_RESPONSE_BYTES_MAX;
 /// Records of one partition that a group may have handed out, or wait to hand out again.
 pub const WORK_OPEN_MAX: usize = 10_000;
 /// Records of one partition that wait for another one of their key; with more, the partition's further records wait too.

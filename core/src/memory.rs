@@ -1,14 +1,14 @@
 //! The rules of a broker's memory budget: which share a request uses, which reader reads next and how much, and which
 //! connections are closed when readers have to wait.
 //!
-//! A reader reserves [`READ_BYTES`] just before it reads, shrinks the lease to the size of its response, and releases it when the
-//! response is written. It never waits while it holds a lease, neither for records nor for more memory.
+//! A reader reserves the size of its topic's largest batch just before it reads, shrinks the lease to the size of its response, and
+//! releases it when the response is written. It never waits while it holds a lease, neither for records nor for more memory.
 
 use crate::Mono;
 use crate::limits::{BATCH_BYTES_MAX, BODIES_BYTES_MAX, SMALL_BODY_BYTES_MAX};
 use std::collections::BTreeMap;
 
-/// Bytes reserved for a read. However little is wanted, a read returns a whole batch.
+/// Bytes reserved for a read of ordinary topics. However little is wanted, a read returns a whole batch.
 pub const READ_BYTES: usize = BATCH_BYTES_MAX;
 /// How long a reader waits for memory, unless it would wait longer for records, ms. Less than a group session.
 pub const READ_WAIT_MS: u64 = 5_000;
@@ -107,8 +107,8 @@ struct Lease {
 #[derive(Debug, Default)]
 pub struct Responses {
     leases: BTreeMap<LeaseId, Lease>,
-    /// Since when readers wait, by priority.
-    waiting: [BTreeMap<LeaseId, Mono>; 3],
+    /// Since when readers wait, and for how many bytes, by priority.
+    waiting: [BTreeMap<LeaseId, (Mono, usize)>; 3],
     used: usize,
     /// The part of `used` that waits for clients.
     unsent: usize,
@@ -130,15 +130,15 @@ impl Responses {
         self.waiting.iter().map(BTreeMap::len).sum()
     }
 
-    /// Asks for [`READ_BYTES`], and returns whether they were granted. If not, [`Self::admit`] returns the id later.
-    pub fn reserve(&mut self, now: Mono, priority: Priority) -> (LeaseId, bool) {
+    /// Asks for the bytes of one read, and returns whether they were granted. If not, [`Self::admit`] returns the id later.
+    pub fn reserve(&mut self, now: Mono, priority: Priority, bytes: usize) -> (LeaseId, bool) {
         let id = self.next_id();
         let is_first = self.is_congested() || self.waiting[priority as usize].is_empty();
-        let is_granted = is_first && self.used + READ_BYTES <= priority.ceiling();
+        let is_granted = is_first && self.used + bytes <= priority.ceiling();
         if is_granted {
-            self.insert(id, READ_BYTES);
+            self.insert(id, bytes);
         } else {
-            self.waiting[priority as usize].insert(id, now);
+            self.waiting[priority as usize].insert(id, (now, bytes));
         }
         (id, is_granted)
     }
@@ -150,14 +150,15 @@ impl Responses {
     pub fn admit(&mut self, now: Mono) -> Option<LeaseId> {
         self.has_backlog &= self.waiting() > 0;
         let is_congested = self.is_congested();
-        let (priority, id) = Priority::ALL.into_iter().find_map(|priority| {
+        let (priority, id, bytes) = Priority::ALL.into_iter().find_map(|priority| {
             let queue = &self.waiting[priority as usize];
-            let (id, since) = if is_congested { queue.last_key_value() } else { queue.first_key_value() }?;
+            let (id, (since, bytes)) =
+                if is_congested { queue.last_key_value() } else { queue.first_key_value() }?;
             let headroom = if is_congested && now >= since + BACKLOG_MS { HEADROOM_BYTES } else { 0 };
-            (self.used + READ_BYTES + headroom <= priority.ceiling()).then_some((priority, *id))
+            (self.used + bytes + headroom <= priority.ceiling()).then_some((priority, *id, *bytes))
         })?;
         self.waiting[priority as usize].remove(&id);
-        self.insert(id, READ_BYTES);
+        self.insert(id, bytes);
         Some(id)
     }
 
@@ -270,7 +271,7 @@ mod tests {
     /// Fills what new connections may use with responses that are sent from `now` on.
     fn flood(responses: &mut Responses, now: Mono) -> Vec<LeaseId> {
         let send = |_| {
-            let (id, is_granted) = responses.reserve(now, Other);
+            let (id, is_granted) = responses.reserve(now, Other, READ_BYTES);
             assert!(is_granted);
             responses.send(now, id);
             id
@@ -283,11 +284,11 @@ mod tests {
         let mut responses = Responses::default();
         assert_eq!(responses.grant(Other, READ_BYTES), READ_BYTES);
         flood(&mut responses, 0);
-        assert!(!responses.reserve(0, Other).1);
+        assert!(!responses.reserve(0, Other, READ_BYTES).1);
         assert_eq!(responses.grant(Other, READ_BYTES), GRANT_BYTES_MIN);
         assert!(responses.hold(Other, 1).is_none() && responses.hold(Prompt, 1).is_some());
-        while responses.reserve(0, Prompt).1 {}
-        assert!(responses.used() > Other.ceiling() && responses.reserve(0, Peer).1);
+        while responses.reserve(0, Prompt, READ_BYTES).1 {}
+        assert!(responses.used() > Other.ceiling() && responses.reserve(0, Peer, READ_BYTES).1);
     }
 
     #[test]
@@ -295,7 +296,7 @@ mod tests {
         let mut responses = Responses::default();
         let ids = flood(&mut responses, 0);
         assert_eq!(responses.stalled(STALLED_MS), [], "nobody waits");
-        responses.reserve(0, Other);
+        responses.reserve(0, Other, READ_BYTES);
         assert_eq!(responses.stalled(STALLED_MS - 1), []);
         responses.progress(1, ids[0]);
         assert_eq!(responses.stalled(STALLED_MS + 1), ids[1..=ids.len() / 2]);
@@ -305,7 +306,7 @@ mod tests {
     fn a_trickle_keeps_its_memory_for_a_limited_time() {
         let mut responses = Responses::default();
         let ids = flood(&mut responses, 0);
-        responses.reserve(0, Other);
+        responses.reserve(0, Other, READ_BYTES);
         ids.iter().for_each(|id| responses.progress(OVERDUE_MS - 1, *id));
         assert_eq!(responses.stalled(OVERDUE_MS - 1), []);
         assert_eq!(responses.stalled(OVERDUE_MS).len(), ids.len() / 2);
@@ -315,8 +316,8 @@ mod tests {
     fn readers_that_wait_for_the_disk_are_served_in_order() {
         let mut responses = Responses::default();
         let reading: Vec<_> =
-            (0..Other.ceiling() / READ_BYTES).map(|_| responses.reserve(0, Other).0).collect();
-        let waiting = [(); 3].map(|()| responses.reserve(0, Other).0);
+            (0..Other.ceiling() / READ_BYTES).map(|_| responses.reserve(0, Other, READ_BYTES).0).collect();
+        let waiting = [(); 3].map(|()| responses.reserve(0, Other, READ_BYTES).0);
         for (done, next) in reading.into_iter().zip(waiting) {
             responses.release(done);
             assert_eq!((responses.admit(60_000), responses.admit(60_000)), (Some(next), None));
@@ -327,11 +328,26 @@ mod tests {
     fn a_new_reader_does_not_wait_behind_the_backlog_of_a_flood() {
         let mut responses = Responses::default();
         flood(&mut responses, 0);
-        let backlog: Vec<_> = (0..1_000).map(|_| responses.reserve(0, Other).0).collect();
+        let backlog: Vec<_> = (0..1_000).map(|_| responses.reserve(0, Other, READ_BYTES).0).collect();
         responses.stalled(STALLED_MS).into_iter().for_each(|id| responses.release(id));
         let admitted: Vec<_> = std::iter::from_fn(|| responses.admit(STALLED_MS)).collect();
         assert_eq!(admitted, backlog.into_iter().rev().take(4).collect::<Vec<_>>());
-        assert!(responses.reserve(STALLED_MS, Other).1);
+        assert!(responses.reserve(STALLED_MS, Other, READ_BYTES).1);
+    }
+
+    #[test]
+    fn a_reader_of_large_batches_waits_for_all_its_memory_and_is_not_overtaken() {
+        let mut responses = Responses::default();
+        let reading: Vec<_> =
+            (0..Other.ceiling() / READ_BYTES).map(|_| responses.reserve(0, Other, READ_BYTES).0).collect();
+        let (large, _) = responses.reserve(0, Other, 4 * READ_BYTES);
+        for id in &reading[..3] {
+            responses.release(*id);
+            assert!(!responses.reserve(0, Other, READ_BYTES).1);
+            assert_eq!(responses.admit(0), None);
+        }
+        responses.release(reading[3]);
+        assert_eq!((responses.admit(0), responses.used()), (Some(large), Other.ceiling()));
     }
 
     proptest! {
@@ -349,7 +365,7 @@ mod tests {
                         responses.send(now, id);
                     }
                     3 if !ids.is_empty() => responses.release(ids.swap_remove(index.index(ids.len()))),
-                    _ => ids.push(responses.reserve(now, Priority::ALL[priority]).0),
+                    _ => ids.push(responses.reserve(now, Priority::ALL[priority], READ_BYTES << (2 * step.min(1))).0),
                 }
                 while responses.admit(now).is_some() {}
                 prop_assert!(responses.unsent <= responses.used && responses.used <= Peer.ceiling());

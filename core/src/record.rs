@@ -26,10 +26,12 @@ mod compression;
 mod copy;
 mod json;
 mod kafka;
+mod large;
 mod restore;
 mod sparse;
 mod split;
 pub mod timestamps;
+pub mod transaction;
 
 use crate::ids::{LeaderEpoch, Offset};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -37,6 +39,7 @@ pub use compression::{COMPRESSION_LEVEL, Compression, TOPIC_COMPRESSION_LEVEL};
 pub use copy::KafkaForm;
 pub use json::check_json_text;
 pub use kafka::{KAFKA_LEVEL, KafkaBatchError, KafkaSizes, LARGE_KAFKA_LEVEL};
+pub use large::{LARGE_RECORD_LEVEL, check_record_size, raises_record_limit};
 pub use sparse::{COMPACTION_LEVEL, Keyed, Thinned};
 
 /// Bytes of a batch header.
@@ -196,7 +199,7 @@ impl Batch {
         let count_max = if batch.is_kafka() { kafka::RECORDS_MAX } else { crate::limits::BATCH_RECORDS_MAX };
         if count == 0
             || (count as usize > count_max && !batch.is_gap())
-            || length > crate::limits::BATCH_BYTES_MAX
+            || length > batch.bytes_max()
             || batch.base_offset().checked_add(u64::from(count)).is_none()
         {
             return Err(BatchError::Limits { count, length });

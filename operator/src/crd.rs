@@ -105,7 +105,7 @@ pub struct TopicSpec {
     /// Whether old records are only deleted by retention, or also compacted by key.
     #[serde(default)]
     pub cleanup_policy: CleanupPolicy,
-    /// Maximum size of a record in bytes, for example 512Ki or 1Mi. Defaults to the brokers' limit.
+    /// Maximum size of a record in bytes, for example 512Ki. Defaults to 1Mi, and can be at most 10Mi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "byte_size_schema")]
     pub max_record_bytes: Option<ByteSize>,

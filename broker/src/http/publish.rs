@@ -106,9 +106,11 @@ pub(crate) async fn publish(
         };
         topic.partition(partition).map_err(|error| if forwarded { soon() } else { error })?;
     }
-    let _expanded = expansion(&bytes.body).map(|length| hold(&app.memory, length)).transpose()?;
-    let body = read(&bytes.headers, &bytes.body)?;
-    if let Some(most) = topic.entry.config.max_record_bytes {
+    let config = &topic.entry.config;
+    let expanded = expansion(&bytes.body).map(|length| length.min(config.batch_bytes_max()));
+    let _expanded = expanded.map(|length| hold(&app.memory, length)).transpose()?;
+    let body = read(&bytes.headers, &bytes.body, config)?;
+    if let Some(most) = config.max_record_bytes {
         body.check_sizes(&topic.name, most)?;
     }
     wanted.partition = keys::checked_partition(&topic, &wanted, &body)?;
@@ -157,15 +159,32 @@ fn push(builder: &mut BatchBuilder, record: &NewRecord<'_>) {
     builder.push(record.key.as_deref(), &record.headers, record.kind, &record.value);
 }
 
-fn build(builder: BatchBuilder) -> ServiceResult<Batch> {
-    let (count, length) = (builder.count(), builder.len());
-    builder.build(0, Default::default(), 0).map_err(|_| {
-        let detail = format!(
+/// Returns the batch of these records, which are in the builder, in the form in which the topic stores it.
+fn build<'a>(
+    topic: &Topic,
+    builder: BatchBuilder,
+    records: impl IntoIterator<Item = &'a NewRecord<'a>>,
+) -> ServiceResult<Batch> {
+    let (count, length, config) = (builder.count(), builder.len(), &topic.entry.config);
+    let bytes_max = config.batch_bytes_max();
+    let plain = (length <= bytes_max).then(|| builder.build(0, Default::default(), 0).ok()).flatten();
+    if let Some(plain) = plain {
+        return kafka::in_form(plain, records, bytes_max);
+    }
+    let detail = if count == 1 {
+        format!(
+            "the record takes {length} bytes with its JSON escapes; the limit is {bytes_max}: publish the value as \
+             binary data"
+        )
+    } else {
+        let alone =
+            if config.allows_large_records() { ": send each large record in its own request" } else { "" };
+        format!(
             "the request has {count} records in {length} bytes for one partition; the limit per request is \
-             {BATCH_RECORDS_MAX} records and {BATCH_BYTES_MAX} bytes"
-        );
-        ServiceError::new(ErrorCode::RecordTooLarge, detail)
-    })
+             {BATCH_RECORDS_MAX} records and {BATCH_BYTES_MAX} bytes{alone}"
+        )
+    };
+    Err(ServiceError::new(ErrorCode::RecordTooLarge, detail))
 }
 
 /// One publish on its way.
@@ -187,7 +206,7 @@ impl Publish<'_> {
         let mut builder = BatchBuilder::new();
         push(&mut builder, &record);
         self.sign(&mut builder, 0)?;
-        let appended = self.append(partition, kafka::in_form(build(builder)?, [&record])?).await?;
+        let appended = self.append(partition, build(self.topic, builder, [&record])?).await?;
         let epoch = appended.leader_epoch;
         let published = Published {
             topic: self.topic.name.to_string(),
@@ -297,7 +316,7 @@ impl Publish<'_> {
         let batches = shares.into_iter().map(|(partition, mut share)| {
             self.sign(&mut share.builder, first)?;
             let own = share.indices.iter().map(|index| &records[index - first]);
-            Ok((partition, kafka::in_form(build(share.builder)?, own)?, share.indices))
+            Ok((partition, build(self.topic, share.builder, own)?, share.indices))
         });
         batches.collect()
     }

@@ -17,7 +17,7 @@ use pubsub_core::control::{self, EXTRAS_LEVEL, Refusal};
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName};
 use pubsub_core::limits::{PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::peer::{Applied, Change, Request, TopicChange};
-use pubsub_core::record::TOPIC_COMPRESSION_LEVEL;
+use pubsub_core::record::{LARGE_RECORD_LEVEL, TOPIC_COMPRESSION_LEVEL, raises_record_limit};
 use pubsub_core::wire::admin::CreateTopicRequest;
 use pubsub_core::wire::error::{ErrorCode, FieldError, Problem};
 use std::sync::Arc;
@@ -189,6 +189,14 @@ impl Service {
         };
         let partitions = || u32::try_from(self.broker.image()?.topic_by_name(name)?.1.partitions.len()).ok();
         match change {
+            TopicChange::Create { request, .. } if raises_record_limit(request.max_record_bytes) => {
+                Some(LARGE_RECORD_LEVEL)
+            }
+            TopicChange::Alter { settings, .. }
+                if raises_record_limit(settings.max_record_bytes.flatten()) =>
+            {
+                Some(LARGE_RECORD_LEVEL)
+            }
             TopicChange::Create { request, .. } => request.compression.map(|_| TOPIC_COMPRESSION_LEVEL),
             TopicChange::Alter { settings, .. } if settings.partitions > partitions() => Some(GROWN_LEVEL),
             TopicChange::Alter { settings, .. } => {

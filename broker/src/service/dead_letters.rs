@@ -67,10 +67,12 @@ pub(crate) async fn letters(
     let name = named.map_or_else(|| format!("{}{DEAD_LETTERS}", of.name), ToString::to_string);
     match service.topic(&SYSTEM, &name).await {
         Err(error) if error.code() == ErrorCode::TopicNotFound => {
+            let config = &of.entry.config;
             let request = CreateTopicRequest {
                 name: name.clone(),
                 partitions: Some(of.partitions()),
-                replication_factor: Some(of.entry.config.replication_factor),
+                replication_factor: Some(config.replication_factor),
+                max_record_bytes: config.max_record_bytes.filter(|_| config.allows_large_records()),
                 ..CreateTopicRequest::default()
             };
             service.create_topic(&SYSTEM, request, Instant::now() + TIMEOUT).await?;

@@ -5,6 +5,8 @@ use crate::service::error::ServiceError;
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
 use pubsub_core::Mono;
+use pubsub_core::control::image::TopicConfig;
+use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::memory::{LeaseId, PIECE_BYTES, PROMPT_MS, Priority, READ_WAIT_MS, Responses, Share};
 use pubsub_core::wire::error::ErrorCode;
 use std::collections::HashMap;
@@ -15,6 +17,8 @@ use tokio::time::Instant;
 
 /// How often stalled connections are looked for while readers wait.
 const SWEEP_EVERY: Duration = Duration::from_millis(100);
+/// Dead letters and delayed records of topics with large records that are copied at a time. A copy takes several times their size.
+const LARGE_COPIES_MAX: usize = 4;
 
 /// The budget; cloning shares it.
 #[derive(Clone)]
@@ -23,6 +27,7 @@ pub(crate) struct Memory(Arc<Shared>);
 struct Shared {
     /// One permit per byte, for each [`Share`].
     requests: [Arc<Semaphore>; Share::ALL.len()],
+    large_copies: Arc<Semaphore>,
     state: Mutex<State>,
     started: Instant,
     closed_connections: Counter,
@@ -47,6 +52,7 @@ impl Memory {
         let requests = Share::ALL.map(|share| Arc::new(Semaphore::new(share.bytes())));
         Self(Arc::new(Shared {
             requests,
+            large_copies: Arc::new(Semaphore::new(LARGE_COPIES_MAX)),
             state: Mutex::default(),
             started: Instant::now(),
             closed_connections,
@@ -89,21 +95,34 @@ impl Memory {
         found.map(|found| lease.0 = Some(found)).is_some()
     }
 
-    /// Reserves memory for one read, and returns it with the size limit of the response, at most `wanted`. Returns `None` if there
-    /// is none by `until`, or within [`READ_WAIT_MS`] if that is later. Another broker has no `connection`.
+    /// Waits until a background task may copy records of a topic; at once unless the topic allows large records.
+    ///
+    /// # Cancel safety
+    /// Safe, but the place in the queue is lost.
+    pub(crate) async fn admit_copy(&self, config: &TopicConfig) -> Option<OwnedSemaphorePermit> {
+        if !config.allows_large_records() {
+            return None;
+        }
+        Arc::clone(&self.0.large_copies).acquire_owned().await.ok()
+    }
+
+    /// Reserves memory for one read of batches of up to `batch_bytes`, and returns it with the size limit of the response, at most
+    /// `wanted`. Returns `None` if there is none by `until`, or within [`READ_WAIT_MS`] if that is later. Another broker has no
+    /// `connection`.
     ///
     /// # Cancel safety
     /// Safe, but the place in the queue is lost.
     pub(crate) async fn reserve(
         &self,
         connection: Option<&Connection>,
+        batch_bytes: usize,
         wanted: usize,
         until: Instant,
     ) -> Option<(Lease, usize)> {
         let priority = priority(connection);
         let (lease, granted) = {
             let mut state = self.state();
-            let (id, is_granted) = state.responses.reserve(self.now(), priority);
+            let (id, is_granted) = state.responses.reserve(self.now(), priority, batch_bytes);
             if is_granted {
                 return Some((self.lease(id, connection), state.responses.grant(priority, wanted)));
             }
@@ -225,8 +244,9 @@ impl Lease {
             return response.into();
         }
         // A buffer that grew by doubling stays as it is: glibc reuses only blocks up to the size that it has seen freed, and would
-        // map new pages for every response.
-        if response.capacity() - response.len() > response.len().max(PIECE_BYTES) {
+        // map new pages for every response. It must not outgrow what was reserved for a large record, though.
+        let spare = response.capacity() - response.len();
+        if spare > response.len().max(PIECE_BYTES) || response.capacity() > LARGE_BATCH_BYTES_MAX {
             response.shrink_to_fit();
         }
         self.begin_sending(response.capacity());
@@ -344,7 +364,7 @@ mod tests {
     use pubsub_core::memory::READ_BYTES;
 
     async fn respond(memory: &Memory, connection: &Connection) -> Option<Pieces> {
-        let (lease, _) = memory.reserve(Some(connection), READ_BYTES, Instant::now()).await?;
+        let (lease, _) = memory.reserve(Some(connection), READ_BYTES, READ_BYTES, Instant::now()).await?;
         Some(lease.send(vec![7; READ_BYTES]))
     }
 

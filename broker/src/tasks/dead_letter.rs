@@ -17,7 +17,7 @@ use pubsub_core::group::work::dead_letters::{
 };
 use pubsub_core::group::work::{Burial, Hopeless};
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
-use pubsub_core::record::{Batch, BatchBuilder, KafkaForm, Record, ValueKind};
+use pubsub_core::record::{Batch, BatchBuilder, KafkaForm, LARGE_RECORD_LEVEL, Record, ValueKind};
 use serde_json::{Map, Value};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -62,14 +62,14 @@ async fn bury(service: &Service, hopeless: &Hopeless) -> ServiceResult<Burial> {
     let Hopeless { group, place, offset, attempts, .. } = hopeless;
     let image = service.image().await?;
     let Some(topic) = Topic::of(&image, place.topic) else { return Ok(Burial::Gone) };
-
+    let _admitted = service.memory.admit_copy(&topic.entry.config).await;
     let reading = Reading { newest: false, ..Reading::of(service, &topic, &SYSTEM) };
     let cursor = Cursor::new(*place, *offset);
     let page = reading.page(cursor, Instant::now() + PATIENCE).await?;
     let copy = match page.records().next().filter(|record| record.offset == *offset) {
         Some(record) => {
             let form = kafka_form(service.cluster_layer(), page.replica, *place, *offset).await?;
-            copy(hopeless, &topic.name, &record, form.as_ref())
+            copy(hopeless, &topic.name, &record, form.as_ref(), service.reaches(LARGE_RECORD_LEVEL))
         }
         None if page.from == *offset && page.is_empty() => return Ok(Burial::Later),
         // Below the log's start it was retention that removed the record.
@@ -123,6 +123,7 @@ fn copy(
     topic: &TopicName,
     record: &Record<'_>,
     form: Option<&KafkaForm>,
+    may_be_large: bool,
 ) -> Option<Batch> {
     let headers: Map<String, Value> = serde_json::from_slice(record.headers).unwrap_or_default();
     // Anywhere else it was redriven or has inherited the headers, and is a job like any other.
@@ -132,12 +133,12 @@ fn copy(
     let mut added = history(hopeless, topic);
     added.push(("dead-letter-published-ms", Some(record.timestamp_ms.to_string())));
     // The copy may exceed the limit of a record. Only escapes or repeated header names can make a record fill a whole batch.
-    let copy = record.copy(form, &added).or_else(|error| {
+    let with = |headers| record.copy(form, headers).ok().filter(|copy| may_be_large || !copy.is_large());
+    with(&added).or_else(|| {
         let Hopeless { place, offset, .. } = hopeless;
-        tracing::warn!(%place, offset, %error, "a dead letter was too large for its dead-letter headers to be added");
-        record.copy(form, &[])
-    });
-    copy.ok()
+        tracing::warn!(%place, offset, "a dead letter was too large for its dead-letter headers to be added");
+        with(&[])
+    })
 }
 
 /// Returns the headers that describe where and why a job failed. One without a value must not be inherited from the record.

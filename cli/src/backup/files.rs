@@ -2,7 +2,7 @@
 
 use super::manifest::{SavedFile, SavedLog, at_path};
 use crate::exit::Failure;
-use pubsub_core::limits::BATCH_BYTES_MAX;
+use pubsub_core::limits::LARGE_BATCH_BYTES_MAX;
 use pubsub_core::record::{Batch, HEADER_BYTES};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -105,7 +105,7 @@ impl LogReader {
         self.file.read_exact(&mut bytes).map_err(unread)?;
         let length = u32::from_le_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]) as usize;
         let damaged = |why: String| Failure::local(format!("{} is corrupt: {why}", self.path.display()));
-        if !(HEADER_BYTES..=BATCH_BYTES_MAX).contains(&length) {
+        if !(HEADER_BYTES..=LARGE_BATCH_BYTES_MAX).contains(&length) {
             return Err(damaged(format!("a record batch has an invalid length of {length} bytes")));
         }
         bytes.resize(length, 0);

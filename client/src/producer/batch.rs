@@ -5,9 +5,9 @@
 //! place.
 
 use super::lanes::Lanes;
-use super::{Delivery, Producer, PublishError, check};
+use super::{Delivery, Producer, PublishError};
 use crate::record::NewRecord;
-use pubsub_core::limits::INBOX_MAX;
+use pubsub_core::limits::{INBOX_MAX, RECORD_BYTES_MAX};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
@@ -40,7 +40,7 @@ pub struct BatchProducer {
     inbox: mpsc::Sender<Item>,
     room: Arc<Semaphore>,
     buffer_bytes: u32,
-    partition: LaneId,
+    producer: Producer,
     task: JoinHandle<()>,
 }
 
@@ -60,11 +60,10 @@ impl Future for Ticket {
 impl BatchProducer {
     pub(crate) fn start(producer: Producer) -> Self {
         let (inbox, items) = mpsc::channel(INBOX_MAX);
-        let (partition, buffer_bytes) =
-            (producer.config().partition, producer.config().buffer_bytes_max.max(1));
+        let buffer_bytes = producer.config().buffer_bytes_max.max(1);
         let room = Arc::new(Semaphore::new(usize::try_from(buffer_bytes).expect("32 bits fit a usize")));
-        let task = tokio::spawn(Collector::new(producer).run(items));
-        Self { inbox, room, buffer_bytes, partition, task }
+        let task = tokio::spawn(Collector::new(producer.clone()).run(items));
+        Self { inbox, room, buffer_bytes, producer, task }
     }
 
     /// Accepts a record for the configured partition, waiting while the buffer is full.
@@ -75,7 +74,7 @@ impl BatchProducer {
     /// # Cancel safety
     /// If the future is dropped before it is done, the record was not accepted.
     pub async fn send(&self, record: NewRecord) -> Result<Ticket, PublishError> {
-        self.send_to(self.partition, record).await
+        self.send_to(self.producer.config().partition, record).await
     }
 
     /// As [`BatchProducer::send`], for a partition of the caller's choice.
@@ -86,7 +85,7 @@ impl BatchProducer {
     /// # Cancel safety
     /// As [`BatchProducer::send`].
     pub async fn send_to(&self, partition: Option<u32>, record: NewRecord) -> Result<Ticket, PublishError> {
-        check(&record)?;
+        self.producer.check(&record, Instant::now()).await?;
         let bytes = u32::try_from(record.bytes()).unwrap_or(u32::MAX).clamp(1, self.buffer_bytes);
         let room =
             Arc::clone(&self.room).acquire_many_owned(bytes).await.map_err(|_| PublishError::Closed)?;
@@ -284,7 +283,9 @@ fn take(waiting: &mut VecDeque<Item>, records_max: usize, bytes_max: usize) -> V
         bytes += item.record.bytes();
         // Brokers store copies of Kafka records in batches of their own.
         let is_same_kind = item.record.has_kafka_form() == waiting[0].record.has_kafka_form();
-        if !is_same_kind || (bytes > bytes_max && count > 0) {
+        // With others, a large record could exceed the size of a batch.
+        let has_large = item.record.bytes().max(waiting[0].record.bytes()) > RECORD_BYTES_MAX;
+        if !is_same_kind || ((bytes > bytes_max || has_large) && count > 0) {
             break;
         }
         count += 1;

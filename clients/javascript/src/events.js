@@ -18,7 +18,9 @@ export class EventParser {
    * @returns {Generator<Message, void>}
    */
   *feed(chunk) {
-    const lines = (this.#rest + this.#decoder.decode(chunk, { stream: true })).split('\n');
+    // Only the new text is searched: the line of a large record arrives in hundreds of chunks.
+    const lines = this.#decoder.decode(chunk, { stream: true }).split('\n');
+    lines[0] = this.#rest + lines[0];
     this.#rest = lines.pop() ?? '';
     for (const raw of lines) {
       const line = raw.replace(/\r$/, '');

@@ -138,8 +138,9 @@ mod tests {
         let config =
             &create(&image, set(&[("retention.ms", "5"), ("retention.bytes", "-1")])).unwrap().config;
         assert_eq!(*config, TopicConfig { retention_ms: Some(5), ..fixture::config(2, 1) });
+        create(&image, set(&[("max.message.bytes", "1048588")])).unwrap();
         let murmur2 = Extras { partitioner: Some(Partitioner::Murmur2), ..Extras::default() };
-        for extras in [set(&[("segment.ms", "5")]), murmur2] {
+        for extras in [set(&[("segment.ms", "5")]), set(&[("max.message.bytes", "2000000")]), murmur2] {
             assert!(matches!(create(&image, extras.clone()), Err(Refusal::NotYet { .. })));
             create(&Image { feature_level: EXTRAS_LEVEL, ..image.clone() }, extras).unwrap();
         }

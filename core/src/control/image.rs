@@ -112,7 +112,7 @@ pub struct TopicConfig {
     /// Keep only the newest record of each key.
     #[serde(default)]
     pub compact: bool,
-    /// Refuse records larger than this, bytes; `None`: the limit of all topics.
+    /// Refuse records larger than this, bytes; `None`: [`crate::limits::RECORD_BYTES_MAX`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_record_bytes: Option<u64>,
     /// How the leader compresses batches that come plain.

@@ -10,7 +10,7 @@ pub use definitions::{DEFINITIONS, Definition, Kind};
 
 use super::image::TopicConfig;
 use crate::compaction::Timing;
-use crate::limits::{KAFKA_MESSAGE_BYTES_MAX, RECORD_BYTES_MAX, min_isr_default};
+use crate::limits::{KAFKA_MESSAGE_BYTES_MAX, LARGE_RECORD_BYTES_MAX, RECORD_BYTES_MAX, min_isr_default};
 use crate::record::Compression;
 use definitions::items;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,9 @@ pub(super) const MIN_ISR: &str = "min.insync.replicas";
 const MESSAGE_BYTES: &str = "max.message.bytes";
 const COMPRESSION: &str = "compression.type";
 const UNCLEAN: &str = "unclean.leader.election.enable";
+
+/// Kafka's default for [`MESSAGE_BYTES`].
+const MESSAGE_BYTES_DEFAULT: u64 = (1 << 20) + 12;
 
 /// The settings that are views of fields. The policy is first, because the meaning of the retention depends on it.
 const VIEWS: [&str; 7] =
@@ -121,7 +124,7 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
         retention_bytes: limit(RETENTION_BYTES).filter(|_| deletes),
         // Kafka too requires no more replicas than a partition has.
         min_isr: min_isr.map_or(min_isr_default(factor), |min_isr| min_isr.min(factor)),
-        max_record_bytes: limit(MESSAGE_BYTES).map(|bytes| bytes.min(RECORD_BYTES_MAX as u64)),
+        max_record_bytes: limit(MESSAGE_BYTES).map(|bytes| record_limit(config, bytes)),
         compression: match values.get(COMPRESSION).map(String::as_str) {
             Some("lz4") => Some(Compression::Lz4),
             Some("zstd") => Some(Compression::Zstd),
@@ -134,6 +137,12 @@ fn with_values(config: &TopicConfig, mut values: Values) -> TopicConfig {
     values.retain(|name, value| implied.get(name) != Some(value));
     next.kafka_settings = values;
     next
+}
+
+/// Returns the `max_record_bytes` that a `max.message.bytes` stands for. Kafka's default must not raise the limit.
+fn record_limit(config: &TopicConfig, message_bytes: u64) -> u64 {
+    let is_raised = message_bytes > MESSAGE_BYTES_DEFAULT || config.max_record_bytes == Some(message_bytes);
+    message_bytes.min(if is_raised { LARGE_RECORD_BYTES_MAX } else { RECORD_BYTES_MAX } as u64)
 }
 
 /// Returns a topic's settings after edits, which with `reset` start from the defaults.

@@ -11,10 +11,10 @@ use super::placement::Load;
 use super::{Extras, Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, TopicId, TopicName};
 use crate::limits::{
-    METADATA_BYTES_MAX, OWNER_BYTES_MAX, OWNER_DEPTH_MAX, PARTITIONS_MAX, RECORD_BYTES_MAX,
-    REPLICATION_FACTOR_MAX,
+    LARGE_RECORD_BYTES_MAX, METADATA_BYTES_MAX, OWNER_BYTES_MAX, OWNER_DEPTH_MAX, PARTITIONS_MAX,
+    RECORD_BYTES_MAX, REPLICATION_FACTOR_MAX,
 };
-use crate::record::TOPIC_COMPRESSION_LEVEL;
+use crate::record::{LARGE_RECORD_LEVEL, TOPIC_COMPRESSION_LEVEL};
 use crate::wire::admin::TopicSettings;
 use serde_json::Value;
 use std::sync::Arc;
@@ -254,11 +254,18 @@ fn check_config(image: &Image, config: &TopicConfig) -> Result<(), Refusal> {
             {wanted}"
         )));
     }
-    let most = u64::try_from(RECORD_BYTES_MAX).expect("a size fits 64 bits");
+    let most = u64::try_from(LARGE_RECORD_BYTES_MAX).expect("a size fits 64 bits");
     if config.max_record_bytes.is_some_and(|bytes| !(1..=most).contains(&bytes)) {
         return Err(invalid(format!(
             "max_record_bytes must be at least 1 and at most {most}, the limit for all topics"
         )));
+    }
+    if config.allows_large_records() && image.feature_level < LARGE_RECORD_LEVEL {
+        let detail = format!(
+            "max_record_bytes cannot exceed {RECORD_BYTES_MAX} until the cluster enables newer features (feature \
+             level {LARGE_RECORD_LEVEL}), about ten minutes after all brokers are upgraded"
+        );
+        return Err(Refusal::NotYet { detail });
     }
     for (name, kept) in [("retention_ms", config.retention_ms), ("retention_bytes", config.retention_bytes)] {
         if kept == Some(0) {

@@ -4,7 +4,7 @@
 //! that were published, or given up; `barrier` holds nothing. What bears another key is a later version's.
 
 use crate::ids::{At, Offset, TopicPartition};
-use crate::limits::LATER_BATCH_BYTES_MAX;
+use crate::limits::{LATER_BATCH_BYTES_MAX, LATER_LARGE_BATCH_BYTES_MAX};
 use crate::record::{Batch, BatchBuilder, BatchError, Record, ValueKind};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -76,9 +76,14 @@ pub fn push_wait(to: &mut BatchBuilder, wait: &Wait, records: &[u8]) {
     to.push(Some(WAIT), &headers, ValueKind::Bytes, records);
 }
 
+/// Returns the most bytes that a batch of delayed records may have.
+pub fn bytes_max(records: &Batch, allows_large: bool) -> usize {
+    if allows_large && records.count() == 1 { LATER_LARGE_BATCH_BYTES_MAX } else { LATER_BATCH_BYTES_MAX }
+}
+
 /// Returns what has records wait; `None` if they are too large for that.
 pub fn wait(wait: &Wait, records: &Batch) -> Option<Batch> {
-    if records.bytes().len() > LATER_BATCH_BYTES_MAX {
+    if records.bytes().len() > bytes_max(records, true) {
         return None;
     }
     let mut builder = BatchBuilder::new();
@@ -132,9 +137,10 @@ mod tests {
             builder.build(0, Default::default(), 0).unwrap()
         };
         let beside = records(0).bytes().len();
-        let (most, more) = (LATER_BATCH_BYTES_MAX - beside, LATER_BATCH_BYTES_MAX - beside + 1);
+        let (most, more) = (LATER_LARGE_BATCH_BYTES_MAX - beside, LATER_LARGE_BATCH_BYTES_MAX - beside + 1);
+        let ordinary = wait(&largest(), &records(LATER_BATCH_BYTES_MAX - beside)).unwrap();
+        assert!(ordinary.bytes().len() <= BATCH_BYTES_MAX);
         let batch = wait(&largest(), &records(most)).unwrap();
-        assert!(batch.bytes().len() <= BATCH_BYTES_MAX);
         let record = batch.records().next().unwrap();
         assert_eq!(Entry::of(&record), Entry::Wait(largest()));
         assert_eq!(waiting_in(&record).unwrap(), records(most));

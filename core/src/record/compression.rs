@@ -72,7 +72,7 @@ impl Batch {
         }
         self.compression()?;
         let frames = self.bytes.get(HEADER_BYTES..HEADER_BYTES + LENGTH_BYTES).map_or(0, |it| u32_at(it, 0));
-        Some((frames as usize).saturating_add(HEADER_BYTES).min(BATCH_BYTES_MAX))
+        Some((frames as usize).saturating_add(HEADER_BYTES).min(self.bytes_max()))
     }
 
     /// Returns the same records with compressed frames, or `None` if that saves nothing.
@@ -107,7 +107,7 @@ impl Batch {
         let body = &self.bytes[HEADER_BYTES..];
         let length = if body.len() < LENGTH_BYTES { usize::MAX } else { u32_at(body, 0) as usize };
         // Nothing is reserved for a length that can't be.
-        let fits = length <= BATCH_BYTES_MAX - HEADER_BYTES;
+        let fits = length <= self.bytes_max() - HEADER_BYTES;
         let frames = fits.then(|| how.decompress(&body[LENGTH_BYTES..], length)).flatten();
         frames.map(Bytes::from).ok_or(BatchError::Compression)
     }

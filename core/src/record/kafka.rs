@@ -5,18 +5,21 @@ mod codecs;
 pub(super) mod headers;
 mod suffix;
 pub(super) mod timestamps;
+mod writer;
 
 use super::{
     Batch, BatchBuilder, BatchError, FRAME_BYTES, HEADER_BYTES, Producer, ValueKind, check_json_text, crc,
 };
 use crate::ids::LeaderEpoch;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
-use bytes::{BufMut, Bytes, BytesMut};
+use crate::limits::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, LARGE_BATCH_BYTES_MAX};
+use bytes::{Bytes, BytesMut};
 use codecs::{compressed, decompressed};
 use headers::Headers;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use uuid::Uuid;
+pub(super) use writer::Writer;
+use writer::{put_bytes, put_varint, write_batch};
 
 /// The feature level from which on brokers keep Kafka's batches as they come.
 pub const KAFKA_LEVEL: u16 = 5;
@@ -26,22 +29,20 @@ pub const LARGE_KAFKA_LEVEL: u16 = 8;
 pub(super) const FLAGS: u16 = 0x100;
 /// Only its size limits a Kafka batch, and a record has at least seven bytes.
 pub(super) const RECORDS_MAX: usize = BATCH_BYTES_MAX / 7;
-/// Largest key, headers and value of a record whose text becomes a JSON string, bytes. Escapes multiply the size by up to six, and
-/// the record must fit into a plain batch, also with the headers of a dead letter.
-const ESCAPED_BYTES_MAX: usize = BATCH_BYTES_MAX - (64 << 10);
 
 /// Most headers of a record that a Kafka client publishes. One takes two bytes, and almost none when compressed.
 const HEADERS_MAX: u32 = 10_000;
 
 /// Bytes of Kafka's own header.
-const HEAD: usize = 61;
+pub(super) const HEAD: usize = 61;
 const CRC_FROM: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
 const CODEC: u16 = 7;
 /// All records have the batch's maximum timestamp.
 const LOG_APPEND_TIME: u16 = 8;
-/// Batches of a transaction, and marks of its end.
-const TRANSACTIONAL: u16 = 0x30;
+/// Records of a transaction, or with [`CONTROL`] the marker that ends it.
+pub(super) const TRANSACTIONAL: u8 = 0x10;
+pub(super) const CONTROL: u8 = 0x20;
 /// Marks ids of Kafka's producers, which are numbers, among ours.
 const PRODUCER: u128 = 0x6b61_666b_6100_0000 << 64;
 
@@ -54,11 +55,17 @@ pub enum KafkaBatchError {
     /// Of a format that Kafka itself has given up.
     #[error("message format {0} is not supported: use a client that writes format 2 (Kafka 0.11 or newer)")]
     OldFormat(u8),
-    /// Of a transaction.
-    #[error("transactions are not supported here: unset transactional.id")]
+    /// A marker, or a batch of a transaction where none is expected, or the other way round.
+    #[error(
+        "a transactional batch needs a transactional.id, all batches of such a producer must be transactional, \
+         and only brokers write markers"
+    )]
     Transactional,
     /// More than a batch may have.
-    #[error("a batch can have at most {BATCH_BYTES_MAX} bytes, compressed or not: lower batch.size")]
+    #[error(
+        "a batch can have at most {BATCH_BYTES_MAX} bytes, compressed or not, or {LARGE_BATCH_BYTES_MAX} if its \
+        topic raises max.message.bytes: lower batch.size"
+    )]
     TooLarge,
     /// A record has too many headers.
     #[error("a record can have at most {HEADERS_MAX} headers")]
@@ -71,6 +78,8 @@ pub enum KafkaBatchError {
 pub struct KafkaSizes {
     /// Bytes of key, headers and value of the largest record.
     pub record_bytes_max: usize,
+    /// Most bytes of key and headers in one record.
+    pub key_and_headers_bytes_max: usize,
     /// Whether the batch exceeds the limits of a plain batch, and therefore needs [`LARGE_KAFKA_LEVEL`].
     pub is_large: bool,
     /// The greatest timestamp of a record, relative to the batch's first timestamp.
@@ -98,6 +107,10 @@ pub(super) struct KafkaRecord<'a> {
 }
 
 impl<'a> KafkaRecord<'a> {
+    pub(super) fn without_headers(key: &'a [u8], value: &'a [u8]) -> Self {
+        Self { delta: 0, timestamp_delta: 0, key: Some(key), value: Some(value), headers: Headers::default() }
+    }
+
     /// Returns the headers, value kind and value of the plain record. A value is JSON if every reader can parse it, otherwise a
     /// string if it is text, otherwise bytes. With `exact`, text stays bytes, so that Kafka clients would get it back unchanged.
     pub(super) fn plain(&self, exact: bool) -> (Vec<u8>, ValueKind, Cow<'a, [u8]>) {
@@ -109,8 +122,7 @@ impl<'a> KafkaRecord<'a> {
             return (headers, ValueKind::Json, value.into());
         }
         let beside = self.key.map_or(0, <[u8]>::len) + headers.len();
-        let string = (!exact).then(|| serde_json::to_vec(text).expect("any text is a string"));
-        match string.filter(|string| beside + string.len() <= ESCAPED_BYTES_MAX) {
+        match (!exact).then(|| super::large::json_string(text, beside)).flatten() {
             Some(string) => (headers, ValueKind::Json, string.into()),
             None => (headers, ValueKind::Bytes, value.into()),
         }
@@ -160,14 +172,37 @@ impl Batch {
     /// # Errors
     /// See [`KafkaBatchError`].
     pub fn of_kafka(sent: &[u8]) -> Result<(Self, KafkaSizes), KafkaBatchError> {
-        let (_, count) = check_head(sent)?;
+        Self::of_kafka_within(sent, false, BATCH_BYTES_MAX)
+    }
+
+    /// As [`Batch::of_kafka`], for records of a transaction.
+    ///
+    /// # Errors
+    /// See [`KafkaBatchError`].
+    pub fn of_kafka_in_transaction(sent: &[u8]) -> Result<(Self, KafkaSizes), KafkaBatchError> {
+        Self::of_kafka_within(sent, true, BATCH_BYTES_MAX)
+    }
+
+    /// As [`Batch::of_kafka`], for a topic whose batches may have `bytes_max`, compressed or not.
+    ///
+    /// # Errors
+    /// See [`KafkaBatchError`].
+    pub fn of_kafka_within(
+        sent: &[u8],
+        in_transaction: bool,
+        bytes_max: usize,
+    ) -> Result<(Self, KafkaSizes), KafkaBatchError> {
+        let (_, count) = check_head(sent, if in_transaction { TRANSACTIONAL } else { 0 })?;
         let wrap = |inner: &[u8]| {
+            if HEADER_BYTES + inner.len() > bytes_max {
+                return Err(KafkaBatchError::TooLarge);
+            }
             let producer = Producer::of_kafka(sent);
             let builder = BatchBuilder { frames: BytesMut::from(inner), count, producer, flags: FLAGS };
             builder.build(0, LeaderEpoch::default(), 0).map_err(|_| KafkaBatchError::TooLarge)
         };
         let batch = wrap(sent)?;
-        let sizes = batch.check_kafka_records(HEADERS_MAX)?;
+        let sizes = batch.check_kafka_records(HEADERS_MAX, bytes_max)?;
         let batch = batch.with_create_time(sizes.timestamp_delta_max);
         if !is_linked(sent) {
             return Ok((batch, sizes));
@@ -195,17 +230,21 @@ impl Batch {
     /// # Errors
     /// See [`KafkaBatchError`].
     pub fn check_kafka(&self) -> Result<KafkaSizes, KafkaBatchError> {
-        let (span, _) = check_head(&self.bytes[HEADER_BYTES..])?;
-        if span == self.count() { self.check_kafka_records(u32::MAX) } else { Err(KafkaBatchError::Damaged) }
+        let (span, _) = check_head(&self.bytes[HEADER_BYTES..], 0)?;
+        if span == self.count() {
+            self.check_kafka_records(u32::MAX, LARGE_BATCH_BYTES_MAX)
+        } else {
+            Err(KafkaBatchError::Damaged)
+        }
     }
 
-    fn check_kafka_records(&self, headers_max: u32) -> Result<KafkaSizes, KafkaBatchError> {
-        let body = self.kafka_body().map_err(|error| match error {
+    fn check_kafka_records(&self, headers_max: u32, bytes_max: usize) -> Result<KafkaSizes, KafkaBatchError> {
+        let body = self.kafka_body_within(bytes_max).map_err(|error| match error {
             BatchError::Limits { .. } => KafkaBatchError::TooLarge,
             _ => KafkaBatchError::Damaged,
         })?;
         let (mut next, mut count, mut plain_bytes, mut record_bytes_max) = (0, 0, HEADER_BYTES, 0);
-        let mut timestamp_delta_max = i64::MIN;
+        let (mut timestamp_delta_max, mut key_and_headers_bytes_max) = (i64::MIN, 0);
         for record in records(&body, 0) {
             let record = record.ok().filter(|record| (next..self.count()).contains(&record.delta));
             let KafkaRecord { delta, timestamp_delta, key, value, headers } =
@@ -213,7 +252,9 @@ impl Batch {
             if headers.count() > headers_max {
                 return Err(KafkaBatchError::TooManyHeaders);
             }
-            let bytes = key.map_or(0, <[u8]>::len) + headers.to_json().len() + value.map_or(0, <[u8]>::len);
+            let beside = key.map_or(0, <[u8]>::len) + headers.to_json().len();
+            let bytes = beside + value.map_or(0, <[u8]>::len);
+            key_and_headers_bytes_max = key_and_headers_bytes_max.max(beside);
             (next, count) = (delta + 1, count + 1);
             plain_bytes += FRAME_BYTES + bytes;
             record_bytes_max = record_bytes_max.max(bytes);
@@ -225,7 +266,7 @@ impl Batch {
             return Err(KafkaBatchError::Damaged);
         }
         let is_large = self.count() as usize > BATCH_RECORDS_MAX || plain_bytes > BATCH_BYTES_MAX;
-        Ok(KafkaSizes { record_bytes_max, is_large, timestamp_delta_max })
+        Ok(KafkaSizes { record_bytes_max, key_and_headers_bytes_max, is_large, timestamp_delta_max })
     }
 
     /// Returns whether this is a batch of Kafka's.
@@ -274,13 +315,17 @@ impl Batch {
 
     /// Returns the bytes of its records without compression.
     pub(super) fn kafka_body(&self) -> Result<Bytes, BatchError> {
+        self.kafka_body_within(LARGE_BATCH_BYTES_MAX)
+    }
+
+    fn kafka_body_within(&self, bytes_max: usize) -> Result<Bytes, BatchError> {
         let inner = &self.bytes[HEADER_BYTES..];
         if inner.len() < HEAD {
             return Err(BatchError::Compression);
         }
         match u16::from_be_bytes(be(inner, 21)) & CODEC {
             0 => Ok(self.bytes.slice(HEADER_BYTES + HEAD..)),
-            codec => decompressed(codec, &inner[HEAD..]).map(Bytes::from),
+            codec => decompressed(codec, &inner[HEAD..], bytes_max).map(Bytes::from),
         }
     }
 
@@ -317,8 +362,9 @@ impl Batch {
     }
 }
 
-/// Checks the header of a Kafka batch, and returns how many offsets it spans and how many records it claims.
-fn check_head(sent: &[u8]) -> Result<(u32, u32), KafkaBatchError> {
+/// Checks the header of a Kafka batch, and returns how many offsets it spans and how many records it claims. Of the
+/// attributes for transactions, it must have exactly these.
+fn check_head(sent: &[u8], attributes: u8) -> Result<(u32, u32), KafkaBatchError> {
     use KafkaBatchError::{Damaged, OldFormat, Transactional};
     let magic = *sent.get(16).ok_or(Damaged)?;
     if magic != 2 {
@@ -331,7 +377,9 @@ fn check_head(sent: &[u8]) -> Result<(u32, u32), KafkaBatchError> {
     if crc(&sent[CRC_FROM..]) != u32::from_be_bytes(be(sent, 17)) {
         return Err(Damaged);
     }
-    if u16::from_be_bytes(be(sent, 21)) & TRANSACTIONAL != 0 {
+    if sent[22] & (TRANSACTIONAL | CONTROL) != attributes
+        || (attributes != 0 && Producer::of_kafka(sent).is_none())
+    {
         return Err(Transactional);
     }
     let span = u32::from_be_bytes(be(sent, 23)).saturating_add(1);
@@ -347,7 +395,7 @@ fn is_linked(sent: &[u8]) -> bool {
 }
 
 /// Writes the length and the checksum of a batch of Kafka's.
-fn sign(batch: &mut [u8]) {
+pub(super) fn sign(batch: &mut [u8]) {
     let length = u32::try_from(batch.len() - 12).expect("bounded by limits");
     batch[8..12].copy_from_slice(&length.to_be_bytes());
     let sum = crc(&batch[CRC_FROM..]);
@@ -416,84 +464,6 @@ fn take_record<'a>(rest: &mut &'a [u8]) -> Option<KafkaRecord<'a>> {
     let (delta, timestamp_delta, mut record) = take_start(rest)?;
     let (key, value) = (take_bytes(&mut record)?, take_bytes(&mut record)?);
     Some(KafkaRecord { delta, timestamp_delta, key, value, headers: Headers::parse(record)? })
-}
-
-fn put_varint(out: &mut Vec<u8>, number: i64) {
-    let mut rest = (number << 1 ^ number >> 63).cast_unsigned();
-    while rest > 0x7f {
-        out.push(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
-        rest >>= 7;
-    }
-    out.push(u8::try_from(rest).expect("seven bits"));
-}
-
-fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let length = bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).expect("bounded by limits"));
-    put_varint(out, length);
-    out.extend_from_slice(bytes.unwrap_or_default());
-}
-
-/// Writes a batch in Kafka's format, uncompressed and of no producer: who reads it asks for neither.
-pub(super) struct Writer {
-    out: Vec<u8>,
-    /// The record that is being written, whose length goes before it.
-    record: Vec<u8>,
-    count: u32,
-}
-
-impl Writer {
-    pub(super) fn new(capacity: usize) -> Self {
-        let mut out = Vec::with_capacity(HEAD + capacity);
-        out.resize(HEAD, 0);
-        Self { out, record: Vec::new(), count: 0 }
-    }
-
-    pub(super) fn push(&mut self, record: &KafkaRecord<'_>) {
-        let out = &mut self.record;
-        out.clear();
-        out.push(0);
-        put_varint(out, record.timestamp_delta);
-        put_varint(out, record.delta.into());
-        put_bytes(out, record.key);
-        put_bytes(out, record.value);
-        record.headers.write(out);
-        put_bytes(&mut self.out, Some(&self.record));
-        self.count += 1;
-    }
-
-    /// Finishes a batch that spans so many offsets.
-    pub(super) fn finish(mut self, span: u32, first_timestamp_ms: i64, max_timestamp_ms: i64) -> BytesMut {
-        let mut head = &mut self.out[16..HEAD];
-        head.put_u8(2);
-        head.put_u32(0);
-        head.put_u16(0);
-        head.put_u32(span - 1);
-        head.put_i64(first_timestamp_ms);
-        head.put_i64(max_timestamp_ms);
-        head.put_i64(-1);
-        head.put_i16(-1);
-        head.put_i32(-1);
-        head.put_u32(self.count);
-        sign(&mut self.out);
-        Bytes::from(self.out).into()
-    }
-}
-
-/// Writes a plain batch that spans so many offsets in Kafka's format.
-fn write_batch(plain: &Batch, span: u32) -> BytesMut {
-    let first = plain.records().next().map_or(0, |record| record.timestamp_ms);
-    let (mut out, mut reader) = (Writer::new(plain.bytes().len()), headers::Reader::new());
-    for record in plain.records() {
-        let headers = reader.read(record.headers, &[]);
-        out.push(&KafkaRecord {
-            delta: u32::try_from(record.offset - plain.base_offset()).expect("within a batch"),
-            timestamp_delta: record.timestamp_ms - first,
-            key: record.key,
-            value: (record.kind != ValueKind::None).then_some(record.value),
-            headers,
-        });
-    }
-    out.finish(span, first, plain.base_timestamp_ms())
 }
 
 #[cfg(test)]
@@ -635,6 +605,22 @@ mod tests {
         let headers: serde_json::Value =
             serde_json::from_slice(plain.records().next().unwrap().headers).unwrap();
         assert_eq!(headers[""].as_array().unwrap().len(), 200_000);
+    }
+
+    #[test]
+    fn a_large_batch_in_any_compression_is_accepted_only_within_the_limit_of_its_topic() {
+        let value = vec![0xff; BATCH_BYTES_MAX];
+        let mut out = Writer::new(0);
+        out.push(&KafkaRecord::without_headers(b"k", &value));
+        let plain = out.finish(1, 0, 0);
+        for codec in 0..=4_u16 {
+            let mut bytes = [&plain[..HEAD], &compressed(codec, &plain[HEAD..])].concat();
+            bytes[21..23].copy_from_slice(&codec.to_be_bytes());
+            let bytes = signed(bytes);
+            assert_eq!(Batch::of_kafka(&bytes), Err(KafkaBatchError::TooLarge));
+            let (batch, _) = Batch::of_kafka_within(&bytes, false, LARGE_BATCH_BYTES_MAX).unwrap();
+            assert!(batch.dense().unwrap()[0].records().next().unwrap().value == value, "codec {codec}");
+        }
     }
 
     #[test]

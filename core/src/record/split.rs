@@ -1,5 +1,5 @@
 //! A stored batch as the plain batches that readers get. There are several if records are missing from it, or if it is a Kafka
-//! batch that exceeds the limits of a plain one.
+//! batch that exceeds the limits of a plain one. A record that does not fit into an ordinary batch gets a large one of its own.
 
 use super::{Batch, BatchBuilder, BatchError, FRAME_BYTES, ValueKind, kafka};
 use crate::ids::Offset;

@@ -7,6 +7,8 @@ use std::borrow::Cow;
 
 /// Media type of a [`crate::record::Batch`].
 pub const BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch";
+/// What a reader accepts that can also decode batches above [`crate::limits::BATCH_BYTES_MAX`].
+pub const LARGE_BATCH_MEDIA_TYPE: &str = "application/vnd.pubsub.batch;large=true";
 /// Media type of one JSON value a line.
 pub const NDJSON: &str = "application/x-ndjson";
 /// Answer header: the broker that answered.

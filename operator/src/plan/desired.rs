@@ -2,7 +2,7 @@
 
 use crate::crd::{self, ByteSize, CleanupPolicy, TopicSpec};
 use pubsub_core::amount;
-use pubsub_core::limits::{RECORD_BYTES_MAX, min_isr_default};
+use pubsub_core::limits::{LARGE_RECORD_BYTES_MAX, min_isr_default};
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{
     CreateTopicRequest, Partitioner, TopicDescription, TopicOptions, TopicSettings,
@@ -88,7 +88,7 @@ impl Desired {
             })
         };
         let max_record_bytes = size("maxRecordBytes", spec.max_record_bytes.as_ref())?;
-        let largest = u64::try_from(RECORD_BYTES_MAX).unwrap_or(u64::MAX);
+        let largest = u64::try_from(LARGE_RECORD_BYTES_MAX).unwrap_or(u64::MAX);
         if let Some(bytes) = max_record_bytes.filter(|bytes| *bytes > largest) {
             return Err(format!("maxRecordBytes {bytes} exceeds the brokers' limit of {largest}; lower it"));
         }

@@ -307,7 +307,7 @@ fn what_no_broker_can_do_is_refused() {
     let bytes = |text: &str| Some(ByteSize(text.to_owned()));
     let cases = [
         TopicSpec { encryption: Encryption::Required, ..spec() },
-        TopicSpec { max_record_bytes: bytes("2Gi"), ..spec() },
+        TopicSpec { max_record_bytes: bytes("10241Ki"), ..spec() },
         TopicSpec { max_record_bytes: bytes("99999999999Ti"), ..spec() },
         TopicSpec {
             retention: Retention { duration: Some("0s".to_owned()), bytes_per_partition: None },

@@ -108,7 +108,7 @@ async fn a_topic_refuses_records_larger_than_it_takes_through_every_broker() {
         assert!(refused["detail"].as_str().unwrap().contains("at most 100"), "{refused}");
         assert_eq!(refused["ambiguous"], false);
     }
-    for wrong in [json!(0), json!((1 << 20) + 1)] {
+    for wrong in [json!(0), json!((10 << 20) + 1)] {
         let change = json!({"max_record_bytes": wrong});
         ask(&cluster, 2, "PATCH", &path, "", &change).await.expect_problem(422, "VALIDATION_FAILED");
     }

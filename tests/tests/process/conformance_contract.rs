@@ -63,6 +63,12 @@ const SHOWN_ELSEWHERE: &[(ErrorCode, &str, &str)] = &[
 /// The same of errors of one operation.
 const SHOWN_ELSEWHERE_OF: &[(&str, ErrorCode, &str, &str)] = &[
     (
+        "GET /topics/{topic}/records",
+        ErrorCode::RecordTooLarge,
+        "tests/tests/process/records/large.rs",
+        "a_binary_reader_gets_a_large_batch_only_if_it_announces_that_it_can",
+    ),
+    (
         "GET /topics/{topic}/stream",
         ErrorCode::GroupBusy,
         "core/src/group/membership/tests.rs",
@@ -789,6 +795,8 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
         RECORD_BYTES_MAX,
         limits::BATCH_RECORDS_MAX,
         limits::BATCH_BYTES_MAX,
+        limits::LARGE_RECORD_BYTES_MAX,
+        limits::LATER_LARGE_BATCH_BYTES_MAX,
         limits::POLL_BYTES_MAX,
         limits::JSON_DEPTH_MAX,
         limits::INFLIGHT_BYTES_MAX,

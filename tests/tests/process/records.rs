@@ -3,6 +3,7 @@
 
 mod copies;
 mod expansion;
+mod large;
 mod producing;
 mod reading;
 

@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::response::Response;
 use pubsub_core::control::image::{Image, PartitionEntry};
 use pubsub_core::ids::{BrokerId, TopicId};
-use pubsub_core::limits::{PARTITIONS_MAX, RECORD_BYTES_MAX, REPLICATION_FACTOR_MAX};
+use pubsub_core::limits::{LARGE_RECORD_BYTES_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_MAX};
 use pubsub_core::peer::Applied;
 use pubsub_core::record::Compression;
 use pubsub_core::wire::admin::{CreateTopicRequest, Partitioner, TopicCreated, WithOptions};
@@ -31,7 +31,7 @@ use tokio::time::Instant;
         ("retention_bytes" = Option<u64>, Query, minimum = 1, description = "Delete the oldest records when \
             a partition exceeds this many bytes"),
         ("compact" = Option<bool>, Query, description = "Keep only the newest record of each key"),
-        ("max_record_bytes" = Option<u64>, Query, minimum = 1, maximum = 1048576, description = "Refuse \
+        ("max_record_bytes" = Option<u64>, Query, minimum = 1, maximum = 10485760, description = "Refuse \
             records larger than this many bytes; default 1048576"),
         ("compression" = Option<String>, Query, description = "Compression that the leader applies to uncompressed batches: `lz4`, \
             `zstd` or `none` (default)"),
@@ -116,7 +116,7 @@ fn asked(whole: &Whole, mut query: Query<'_>) -> ServiceResult<WithOptions<Creat
     request.min_isr = query.number("min_isr", 1, REPLICATION_FACTOR_MAX).or(request.min_isr);
     request.retention_ms = query.number("retention_ms", 1, u64::MAX).or(request.retention_ms);
     request.retention_bytes = query.number("retention_bytes", 1, u64::MAX).or(request.retention_bytes);
-    let most = u64::try_from(RECORD_BYTES_MAX).expect("a number of bytes fits 64 bits");
+    let most = u64::try_from(LARGE_RECORD_BYTES_MAX).expect("a number of bytes fits 64 bits");
     request.max_record_bytes = query.number("max_record_bytes", 1, most).or(request.max_record_bytes);
     let codecs = [("none", None), ("lz4", Some(Compression::Lz4)), ("zstd", Some(Compression::Zstd))];
     let compression = query.choice("compression", &codecs, "use lz4, zstd or none");

@@ -6,9 +6,10 @@ use crate::http::serve::call::{header_text, without_mark};
 use crate::service::error::{ServiceError, ServiceResult};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use pubsub_core::control::image::TopicConfig;
 use pubsub_core::ids::TopicName;
 use pubsub_core::limits::RECORD_BYTES_MAX;
-use pubsub_core::record::{Batch, BatchError, Producer, ValueKind};
+use pubsub_core::record::{Batch, BatchError, Producer, ValueKind, check_record_size};
 use pubsub_core::wire::client::{
     BATCH_MEDIA_TYPE, KEY_HEADER, NDJSON, PRODUCER_EPOCH_HEADER, PRODUCER_ID_HEADER, PRODUCER_SEQ_HEADER,
     RECORD_HEADER_PREFIX,
@@ -43,27 +44,29 @@ impl Body<'_> {
     /// 413 with the topic's limit; nothing was published.
     pub(super) fn check_sizes(&self, topic: &TopicName, most: u64) -> ServiceResult<()> {
         let most = usize::try_from(most).unwrap_or(usize::MAX);
-        let excess = match self {
-            Self::One(record) => record.excess(most),
-            Self::Many(records) => records.iter().filter_map(|record| record.excess(most)).max(),
+        let check = |key: Option<&[u8]>, headers: &[u8], value: (ValueKind, &[u8])| {
+            let beside = key.map_or(0, <[u8]>::len) + headers.len();
+            check_record_size(topic, most, excess(key, headers, value, most).unwrap_or(beside), beside)
+        };
+        let of_new = |record: &NewRecord<'_>| {
+            check(record.key.as_deref(), &record.headers, (record.kind, &record.value))
+        };
+        let checked = match self {
+            Self::One(record) => of_new(record),
+            Self::Many(records) => records.iter().try_for_each(of_new),
             Self::Lines(lines) => {
-                let mut first = None;
+                let mut last = Ok(());
                 lines.all(|record| {
-                    first = record.excess(most);
-                    first.is_none()
+                    last = of_new(record);
+                    last.is_ok()
                 });
-                first
+                last
             }
             Self::Batch { plain, .. } => plain
                 .records()
-                .filter_map(|record| excess(record.key, record.headers, (record.kind, record.value), most))
-                .max(),
+                .try_for_each(|record| check(record.key, record.headers, (record.kind, record.value))),
         };
-        let Some(bytes) = excess else { return Ok(()) };
-        let detail = format!(
-            "a record has {bytes} bytes of key, headers and value; topic {topic} accepts at most {most} (max_record_bytes)"
-        );
-        Err(ServiceError::new(ErrorCode::RecordTooLarge, detail))
+        checked.map_err(|detail| ServiceError::new(ErrorCode::RecordTooLarge, detail))
     }
 }
 
@@ -95,12 +98,17 @@ pub(super) fn expansion(body: &Bytes) -> Option<usize> {
     Batch::decode_header(body.clone()).ok()?.plain_length()
 }
 
-/// Reads a body by its media type.
+/// Reads a body by its media type. A record limit below the default is left to [`Body::check_sizes`].
 ///
 /// # Errors
 /// 415, 422 or 413; nothing was published.
-pub(super) fn read<'a>(headers: &'a HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
-    let mut body = parse(headers, body)?;
+pub(super) fn read<'a>(
+    headers: &'a HeaderMap,
+    body: &'a Bytes,
+    config: &TopicConfig,
+) -> ServiceResult<Body<'a>> {
+    let most = config.record_bytes_max().max(RECORD_BYTES_MAX);
+    let mut body = parse(headers, body, most, config.batch_bytes_max())?;
     let is_metadata = |name: &&str| *name == KEY_HEADER || name.starts_with(RECORD_HEADER_PREFIX);
     match (&mut body, headers.keys().map(HeaderName::as_str).find(is_metadata)) {
         (_, None) => {}
@@ -112,29 +120,35 @@ pub(super) fn read<'a>(headers: &'a HeaderMap, body: &'a Bytes) -> ServiceResult
         }
     }
     if let Body::One(record) = &body
-        && let Some(size) = record.excess(RECORD_BYTES_MAX)
+        && let Some(size) = record.excess(most)
     {
-        let detail =
-            format!("the record has {size} bytes of key, headers and value; the limit is {RECORD_BYTES_MAX}");
+        let detail = format!(
+            "the record has {size} bytes of key, headers and value; the limit is {most} (max_record_bytes)"
+        );
         return Err(ServiceError::new(ErrorCode::RecordTooLarge, detail));
     }
     Ok(body)
 }
 
-fn parse<'a>(headers: &HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
+fn parse<'a>(
+    headers: &HeaderMap,
+    body: &'a Bytes,
+    most: usize,
+    batch_bytes_max: usize,
+) -> ServiceResult<Body<'a>> {
     let full = header_text(headers, header::CONTENT_TYPE);
     let media = full.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     match media.as_str() {
-        "" | "application/json" => json(body),
+        "" | "application/json" => json(body, most),
         // What curl says of any body.
-        "application/x-www-form-urlencoded" => json(body).map_err(|error| match error.is_no_json() {
+        "application/x-www-form-urlencoded" => json(body, most).map_err(|error| match error.is_no_json() {
             true => ServiceError::field("json_invalid", &["body"], FORM),
             false => error,
         }),
-        NDJSON | "application/ndjson" | "application/jsonl" => Ok(Body::Lines(Lines::read(body)?)),
+        NDJSON | "application/ndjson" | "application/jsonl" => Ok(Body::Lines(Lines::read(body, most)?)),
         "application/octet-stream" => Ok(Body::One(raw(ValueKind::Bytes, Cow::Borrowed(body)))),
         BATCH_MEDIA_TYPE => {
-            let (sent, plain) = read_batch(body)?;
+            let (sent, plain) = read_batch(body, most, batch_bytes_max)?;
             Ok(Body::Batch { sent, plain })
         }
         text if text.starts_with("text/") => {
@@ -145,7 +159,7 @@ fn parse<'a>(headers: &HeaderMap, body: &'a Bytes) -> ServiceResult<Body<'a>> {
             let value = serde_json::to_vec(text).expect("a string is JSON");
             Ok(Body::One(raw(ValueKind::Json, Cow::Owned(value))))
         }
-        other if other.ends_with("+json") => json(body),
+        other if other.ends_with("+json") => json(body, most),
         other => {
             let detail = format!(
                 "{other} is not supported; use application/json, {NDJSON}, application/octet-stream, text/plain or {BATCH_MEDIA_TYPE}"
@@ -160,8 +174,8 @@ const FORM: &str = "the body is not JSON, and was sent as a form (the default co
     for text add -H 'content-type: text/plain', for JSON lines -H 'content-type: application/x-ndjson' and \
     --data-binary";
 
-fn json(body: &[u8]) -> ServiceResult<Body<'_>> {
-    Ok(match read_json(body)? {
+fn json(body: &[u8], most: usize) -> ServiceResult<Body<'_>> {
+    Ok(match read_json(body, most)? {
         JsonBody::One(record) => Body::One(record),
         JsonBody::Many(records) => Body::Many(records),
     })
@@ -223,9 +237,13 @@ fn add_metadata<'a>(record: &mut NewRecord<'a>, headers: &'a HeaderMap) -> Servi
     Ok(())
 }
 
-fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
+fn read_batch(body: &Bytes, most: usize, bytes_max: usize) -> ServiceResult<(Batch, Batch)> {
     let fault = |error: BatchError| invalid(error.to_string());
     let batch = Batch::decode(body.clone()).map_err(fault)?;
+    let length = batch.plain_length().unwrap_or(0).max(batch.bytes().len());
+    if length > bytes_max {
+        return Err(fault(BatchError::Limits { count: batch.count(), length }));
+    }
     if batch.is_sparse() && !batch.is_gap() {
         return Err(invalid(
             "this batch cannot be published because compaction removed some of its records: send its \
@@ -247,7 +265,7 @@ fn read_batch(body: &Bytes) -> ServiceResult<(Batch, Batch)> {
     }
     let plain = batch.plain().map_err(fault)?;
     if !batch.is_gap() {
-        check_batch(&plain)?;
+        check_batch(&plain, most)?;
     }
     Ok((batch, plain))
 }
@@ -272,7 +290,7 @@ mod tests {
 
     fn refused(media: &'static str, body: &[u8]) -> ErrorCode {
         let (headers, body) = (headers(&[("content-type", media)]), Bytes::copy_from_slice(body));
-        match read(&headers, &body) {
+        match read(&headers, &body, &TopicConfig::with_copies(1, 1)) {
             Ok(_) => panic!("{media} was taken"),
             Err(error) => error.code(),
         }
@@ -286,7 +304,9 @@ mod tests {
             ("pubsub-header-trace", "7"),
         ]);
         let body = Bytes::from_static(&[0, 255]);
-        let Body::One(record) = read(&headers, &body).unwrap() else { panic!("one record") };
+        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap() else {
+            panic!("one record")
+        };
         assert_eq!((record.kind, record.value.as_ref()), (ValueKind::Bytes, &[0_u8, 255][..]));
         assert_eq!(record.key.as_deref(), Some(&b"k"[..]));
         assert_eq!(record.headers.as_ref(), b"{\"trace\":\"7\"}");
@@ -296,7 +316,9 @@ mod tests {
     fn text_becomes_a_json_string() {
         let (headers, body) =
             (headers(&[("content-type", "text/plain; charset=utf-8")]), Bytes::from_static(b"a \"b\""));
-        let Body::One(record) = read(&headers, &body).unwrap() else { panic!("one record") };
+        let Body::One(record) = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap() else {
+            panic!("one record")
+        };
         assert_eq!((record.kind, record.value.as_ref()), (ValueKind::Json, &br#""a \"b\"""#[..]));
     }
 
@@ -304,7 +326,9 @@ mod tests {
     fn what_curl_sends_as_a_form_is_explained() {
         let form = headers(&[("content-type", "application/x-www-form-urlencoded")]);
         let said = |body: &'static str| {
-            read(&form, &Bytes::from_static(body.as_bytes())).err().map(|error| error.to_string())
+            read(&form, &Bytes::from_static(body.as_bytes()), &TopicConfig::with_copies(1, 1))
+                .err()
+                .map(|error| error.to_string())
         };
         assert_eq!(said("{\"value\":1}"), None);
         for text in ["hello", "value=1", "{\"value\":1}{\"value\":2}"] {
@@ -341,7 +365,7 @@ mod tests {
         let mut builder = BatchBuilder::new();
         builder.push(Some(&[0xff]), b"{\"a\":1}", ValueKind::Bytes, b"{");
         let batch = builder.build(0, Default::default(), 0).unwrap();
-        assert_eq!(read_batch(batch.bytes()).unwrap(), (batch.clone(), batch));
+        assert_eq!(read_batch(batch.bytes(), 100, 200).unwrap(), (batch.clone(), batch));
     }
 
     #[test]
@@ -357,7 +381,7 @@ mod tests {
             (BATCH_MEDIA_TYPE, batch.bytes()),
         ] {
             let (headers, body) = (headers(&[("content-type", media)]), Bytes::copy_from_slice(body));
-            let body = read(&headers, &body).unwrap();
+            let body = read(&headers, &body, &TopicConfig::with_copies(1, 1)).unwrap();
             assert!(body.check_sizes(&topic, 8).is_ok(), "{media}");
             let refused = body.check_sizes(&topic, 7).unwrap_err();
             assert_eq!(refused.code(), ErrorCode::RecordTooLarge, "{media}");

@@ -11,8 +11,7 @@ use futures::future::join_all;
 use http::StatusCode;
 use pubsub_core::ids::{At, TopicPartition};
 use pubsub_core::later::partition_of;
-use pubsub_core::later::records::{Wait, wait};
-use pubsub_core::limits::LATER_BATCH_BYTES_MAX;
+use pubsub_core::later::records::{Wait, bytes_max, wait};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{Delayed, PRODUCER_ID_HEADER};
 use pubsub_core::wire::error::ErrorCode;
@@ -100,10 +99,11 @@ impl Publish<'_> {
             since_ms: None,
             instead_of: None,
         };
-        let Some(waiting) = wait(&wait_for, &batch) else {
+        let most = bytes_max(&batch, self.topic.entry.config.allows_large_records());
+        let Some(waiting) = (batch.bytes().len() <= most).then(|| wait(&wait_for, &batch)).flatten() else {
             let detail = format!(
                 "the request has {} bytes for one partition; with delay_ms the limit per request is \
-                 {LATER_BATCH_BYTES_MAX} bytes",
+                 {most} bytes",
                 batch.bytes().len()
             );
             return Err(ServiceError::new(ErrorCode::RecordTooLarge, detail));

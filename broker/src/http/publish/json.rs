@@ -5,7 +5,7 @@ use crate::http::serve::json::{AtMost, json_fault};
 use crate::http::serve::names::nearest;
 use crate::service::error::{ServiceError, ServiceResult, UNKNOWN_FIELD};
 use base64::Engine;
-use pubsub_core::limits::{JSON_RECORDS_MAX, RECORD_BYTES_MAX};
+use pubsub_core::limits::JSON_RECORDS_MAX;
 use pubsub_core::record::{Batch, KafkaForm, ValueKind, check_json_text};
 use pubsub_core::wire::error::ErrorCode;
 use serde::Deserialize;
@@ -70,15 +70,15 @@ pub(crate) enum JsonBody<'a> {
     Many(Vec<NewRecord<'a>>),
 }
 
-/// Reads a JSON body.
+/// Reads a JSON body, whose records may have `most` bytes.
 ///
 /// # Errors
 /// 422 with the place of the fault, 413 for a record that is too large.
-pub(crate) fn read_json(body: &[u8]) -> ServiceResult<JsonBody<'_>> {
+pub(crate) fn read_json(body: &[u8], most: usize) -> ServiceResult<JsonBody<'_>> {
     let mut fields: Fields<'_> =
         serde_json::from_slice(without_mark(body)).map_err(|error| json_fault(&error, &["body"]))?;
     let Some(AtMost(records)) = fields.records.take() else {
-        return Ok(JsonBody::One(fields.record(&["body"])?));
+        return Ok(JsonBody::One(fields.record(&["body"], most)?));
     };
     fields.check_empty()?;
     if records.is_empty() {
@@ -92,7 +92,7 @@ pub(crate) fn read_json(body: &[u8]) -> ServiceResult<JsonBody<'_>> {
                 "an entry of the records array cannot have its own records field",
             ));
         }
-        fields.record(&["body", "records", &index.to_string()])
+        fields.record(&["body", "records", &index.to_string()], most)
     });
     Ok(JsonBody::Many(records.collect::<ServiceResult<_>>()?))
 }
@@ -101,18 +101,18 @@ pub(crate) fn read_json(body: &[u8]) -> ServiceResult<JsonBody<'_>> {
 ///
 /// # Errors
 /// As [`read_json`], with the number of the line.
-pub(crate) fn read_line(line: &[u8], number: usize) -> ServiceResult<NewRecord<'_>> {
+pub(crate) fn read_line(line: &[u8], number: usize, most: usize) -> ServiceResult<NewRecord<'_>> {
     let number = number.to_string();
     let fields: Fields<'_> =
         serde_json::from_slice(line).map_err(|error| json_fault(&error, &["body", &number]))?;
-    fields.record(&["body", &number])
+    fields.record(&["body", &number], most)
 }
 
 /// Checks that everything in a client's own batch can be given to readers that ask for JSON.
 ///
 /// # Errors
 /// 422 for text that is not JSON, 413 for a record that is too large.
-pub(crate) fn check_batch(batch: &Batch) -> ServiceResult<()> {
+pub(crate) fn check_batch(batch: &Batch, most: usize) -> ServiceResult<()> {
     for (index, record) in batch.records().enumerate() {
         let number = index.to_string();
         let fault = |field: &str, msg: String| {
@@ -131,10 +131,7 @@ pub(crate) fn check_batch(batch: &Batch) -> ServiceResult<()> {
                 return fault("headers", msg);
             }
         }
-        check_size(
-            excess(record.key, record.headers, (record.kind, record.value), RECORD_BYTES_MAX),
-            &number,
-        )?;
+        check_size(excess(record.key, record.headers, (record.kind, record.value), most), &number, most)?;
     }
     Ok(())
 }
@@ -148,10 +145,10 @@ fn check_foreign(text: &[u8]) -> Result<(), String> {
 }
 
 /// Refuses a record that has so many bytes, more than are taken.
-fn check_size(excess: Option<usize>, which: &str) -> ServiceResult<()> {
+fn check_size(excess: Option<usize>, which: &str, most: usize) -> ServiceResult<()> {
     let Some(bytes) = excess else { return Ok(()) };
     let detail = format!(
-        "record {which} has {bytes} bytes of key, headers and value; the limit is {RECORD_BYTES_MAX}"
+        "record {which} has {bytes} bytes of key, headers and value; the limit is {most} (max_record_bytes)"
     );
     Err(ServiceError::new(ErrorCode::RecordTooLarge, detail))
 }
@@ -222,7 +219,7 @@ impl<'de> Visitor<'de> for FieldsVisitor {
 }
 
 impl<'a> Fields<'a> {
-    fn record(self, at: &[&str]) -> ServiceResult<NewRecord<'a>> {
+    fn record(self, at: &[&str], most: usize) -> ServiceResult<NewRecord<'a>> {
         let fault =
             |kind: &str, field: &str, msg: &str| ServiceError::field(kind, &[at, &[field]].concat(), msg);
         if let Some(name) = &self.unknown {
@@ -272,7 +269,7 @@ impl<'a> Fields<'a> {
         let kafka = kafka.map_err(|_| fault("value_error", "kafka", KAFKA))?;
         let record = NewRecord { key, headers: Cow::Borrowed(headers), kind, value, kafka };
         let which = at.get(1..).and_then(<[&str]>::last).copied().unwrap_or("0");
-        check_size(record.excess(RECORD_BYTES_MAX), which)?;
+        check_size(record.excess(most), which, most)?;
         Ok(record)
     }
 
@@ -324,17 +321,18 @@ fn read_headers(raw: Option<&RawValue>) -> Result<&[u8], &'static str> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use pubsub_core::limits::RECORD_BYTES_MAX;
     use pubsub_core::wire::error::Detail;
 
     fn one(body: &str) -> NewRecord<'_> {
-        match read_json(body.as_bytes()).unwrap() {
+        match read_json(body.as_bytes(), RECORD_BYTES_MAX).unwrap() {
             JsonBody::One(record) => record,
             JsonBody::Many(_) => panic!("one record"),
         }
     }
 
     fn refused(body: &[u8]) -> (String, Vec<String>) {
-        let error = read_json(body).unwrap_err();
+        let error = read_json(body, RECORD_BYTES_MAX).unwrap_err();
         assert_eq!(error.code(), ErrorCode::ValidationFailed);
         let Detail::Fields(fields) = error.0.detail.clone() else { panic!("a list") };
         (fields[0].kind.clone(), fields[0].loc.clone())
@@ -411,15 +409,18 @@ mod tests {
     fn a_record_past_the_limit_is_too_large() {
         let body = |text: &str| format!("{{\"value\":\"{text}\"}}");
         let large = body(&"x".repeat(RECORD_BYTES_MAX + 1));
-        assert_eq!(read_json(large.as_bytes()).unwrap_err().code(), ErrorCode::RecordTooLarge);
+        assert_eq!(
+            read_json(large.as_bytes(), RECORD_BYTES_MAX).unwrap_err().code(),
+            ErrorCode::RecordTooLarge
+        );
         for most in [body(&"x".repeat(RECORD_BYTES_MAX)), body(&"\\n".repeat(RECORD_BYTES_MAX))] {
-            assert!(read_json(most.as_bytes()).is_ok(), "quotes and escapes do not count");
+            assert!(read_json(most.as_bytes(), RECORD_BYTES_MAX).is_ok(), "quotes and escapes do not count");
         }
     }
 
     #[test]
     fn a_field_that_no_record_has_is_refused_and_not_dropped() {
-        let said = |body: &str| read_json(body.as_bytes()).unwrap_err().to_string();
+        let said = |body: &str| read_json(body.as_bytes(), RECORD_BYTES_MAX).unwrap_err().to_string();
         let object = said(r#"{"sensor":"t1","value":21.5,"unit":"C"}"#);
         assert!(object.contains("body.sensor") && object.contains(r#"{"value": {…}}"#), "{object}");
         assert!(said(r#"{"sensor":"t1"}"#).contains("body.sensor"));

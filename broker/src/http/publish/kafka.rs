@@ -4,7 +4,7 @@ use super::Publish;
 use super::body::Body;
 use super::json::NewRecord;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use pubsub_core::record::{Batch, KAFKA_LEVEL};
+use pubsub_core::record::{Batch, BatchError, KAFKA_LEVEL};
 use pubsub_core::wire::error::ErrorCode;
 
 impl Publish<'_> {
@@ -43,6 +43,7 @@ impl Publish<'_> {
 pub(super) fn in_form<'a>(
     plain: Batch,
     records: impl IntoIterator<Item = &'a NewRecord<'a>>,
+    bytes_max: usize,
 ) -> ServiceResult<Batch> {
     let forms: Vec<_> = records.into_iter().filter_map(|record| record.kafka.as_deref()).collect();
     if forms.is_empty() {
@@ -52,7 +53,12 @@ pub(super) fn in_form<'a>(
         let msg = "records with and without a kafka field cannot share a batch: send them in separate requests, or as NDJSON";
         return Err(ServiceError::field("value_error", &["body", "records"], msg));
     }
+    let within = |batch: Batch| match batch.bytes().len() {
+        length if length > bytes_max => Err(BatchError::Limits { count: batch.count(), length }),
+        _ => Ok(batch),
+    };
     plain
         .in_kafka_form(&forms)
+        .and_then(within)
         .map_err(|error| ServiceError::new(ErrorCode::RecordTooLarge, error.to_string()))
 }

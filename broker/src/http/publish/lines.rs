@@ -27,7 +27,7 @@ impl<'a> Lines<'a> {
     ///
     /// # Errors
     /// As [`crate::http::publish::json::read_json`], with the number of the line, from 1. Nothing of the body counts as published.
-    pub(crate) fn read(body: &'a [u8]) -> ServiceResult<Self> {
+    pub(crate) fn read(body: &'a [u8], most: usize) -> ServiceResult<Self> {
         let body = without_mark(body);
         // Old programs end lines with a carriage return alone, which JSON has nowhere else.
         let end = if body.contains(&b'\n') { b'\n' } else { b'\r' };
@@ -40,7 +40,7 @@ impl<'a> Lines<'a> {
             if is_blank(line) {
                 continue;
             }
-            let record = read_line(line, index + 1)?;
+            let record = read_line(line, index + 1, most)?;
             let more = FRAME_BYTES
                 + record.key.as_ref().map_or(0, |key| key.len())
                 + record.headers.len()
@@ -102,18 +102,19 @@ fn is_blank(line: &[u8]) -> bool {
 
 fn again(text: &[u8], end: u8) -> impl Iterator<Item = NewRecord<'_>> {
     let lines = text.split(move |byte| *byte == end).filter(|line| !is_blank(line));
-    lines.map(|line| read_line(line, 0).expect("it was read once already"))
+    lines.map(|line| read_line(line, 0, usize::MAX).expect("it was read once already"))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use pubsub_core::limits::RECORD_BYTES_MAX;
     use pubsub_core::wire::error::Detail;
 
     fn batches(text: &str) -> Vec<Vec<String>> {
         let value = |record: &NewRecord<'_>| String::from_utf8(record.value.to_vec()).unwrap();
-        let lines = Lines::read(text.as_bytes()).unwrap();
+        let lines = Lines::read(text.as_bytes(), RECORD_BYTES_MAX).unwrap();
         let (count, batches) = (lines.count, lines.batches());
         let found: Vec<Vec<_>> =
             lines.into_batches().map(|batch| batch.iter().map(value).collect()).collect();
@@ -131,12 +132,13 @@ mod tests {
     #[test]
     fn lines_are_counted_from_one_and_empty_ones_passed_over() {
         assert_eq!(batches("{\"value\":1}\n\r\n{\"value\":2}\r\n"), [["1", "2"]]);
-        let error = Lines::read(b"{\"value\":1}\n\n{}").unwrap_err();
+        let error = Lines::read(b"{\"value\":1}\n\n{}", RECORD_BYTES_MAX).unwrap_err();
         let Detail::Fields(fields) = error.0.detail else { panic!("a list") };
         assert_eq!(fields[0].loc, ["body", "3", "value"]);
-        let unknown = Lines::read(b"{\"value\":1}\n{\"value\":1,\"ts\":5}").unwrap_err().to_string();
+        let unknown =
+            Lines::read(b"{\"value\":1}\n{\"value\":1,\"ts\":5}", RECORD_BYTES_MAX).unwrap_err().to_string();
         assert!(unknown.contains("body.2.ts"), "{unknown}");
-        assert!(Lines::read(b" \n\n").is_err());
+        assert!(Lines::read(b" \n\n", RECORD_BYTES_MAX).is_err());
     }
 
     #[test]
@@ -148,7 +150,7 @@ mod tests {
         let found = batches(&text);
         assert_eq!(found.iter().map(Vec::len).collect::<Vec<_>>(), [BATCH_RECORDS_MAX, BATCH_RECORDS_MAX, 5]);
         assert_eq!(found.concat(), numbers);
-        let lines = Lines::read(text.as_bytes()).unwrap();
+        let lines = Lines::read(text.as_bytes(), RECORD_BYTES_MAX).unwrap();
         assert!(lines.all(|record| record.key.is_none()) && !lines.all(|record| record.value.len() < 5));
     }
 }

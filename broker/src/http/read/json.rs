@@ -86,11 +86,14 @@ mod tests {
     use crate::http::publish::json::{JsonBody, read_json};
     use proptest::prelude::*;
     use pubsub_core::ids::LeaderEpoch;
+    use pubsub_core::limits::RECORD_BYTES_MAX;
     use pubsub_core::record::{Batch, BatchBuilder};
     use pubsub_core::wire::client::{Encoding, ReadRecord};
 
     fn stored(body: &str) -> Batch {
-        let JsonBody::One(record) = read_json(body.as_bytes()).unwrap() else { panic!("one record") };
+        let JsonBody::One(record) = read_json(body.as_bytes(), RECORD_BYTES_MAX).unwrap() else {
+            panic!("one record")
+        };
         let mut builder = BatchBuilder::new();
         builder.push(record.key.as_deref(), &record.headers, record.kind, &record.value);
         builder.build(7, LeaderEpoch(1), 1_700_000_000_000).unwrap()

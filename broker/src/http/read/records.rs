@@ -3,21 +3,22 @@
 use crate::http::read::json::{Layout, write_record};
 use crate::http::read::poll::{page_headers, write_polled};
 use crate::http::read::stream::follow;
-use crate::http::serve::call::accepts;
+use crate::http::serve::call::{accepts, header_text};
 use crate::http::serve::leased::leased;
 use crate::http::serve::{App, Call, Segments};
-use crate::service::error::{ServiceResult, internal};
+use crate::service::error::{ServiceError, ServiceResult, internal};
 use crate::service::fetch::{Cursor, Reading, beyond, is_beyond};
 use crate::service::memory::Lease;
 use crate::service::page::Page;
 use crate::service::topics::Topic;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use http::HeaderMap;
-use pubsub_core::limits::{POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
+use http::{HeaderMap, header};
+use pubsub_core::limits::{BATCH_BYTES_MAX, POLL_TIMEOUT_MS_MAX, POLL_WAIT_MS_MAX};
 use pubsub_core::peer::Start;
-use pubsub_core::wire::client::{AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, NDJSON, Polled};
-use pubsub_core::wire::error::Problem;
+use pubsub_core::record::Batch;
+use pubsub_core::wire::client::{AS_IT_IS_HEADER, BATCH_MEDIA_TYPE, LARGE_BATCH_MEDIA_TYPE, NDJSON, Polled};
+use pubsub_core::wire::error::{ErrorCode, Problem};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -41,6 +42,30 @@ fn form(headers: &HeaderMap) -> Form {
     } else {
         Form::Json
     }
+}
+
+fn accepts_large(headers: &HeaderMap) -> bool {
+    header_text(headers, header::ACCEPT).replace([' ', '\t'], "").contains(LARGE_BATCH_MEDIA_TYPE)
+}
+
+/// Ends a page before its first large batch, which the reader would take for a corrupt one.
+///
+/// # Errors
+/// 413 if the page starts with it.
+fn stop_at_large_batch(topic: &Topic, page: &mut Page) -> ServiceResult<()> {
+    let Some(index) = page.batches.iter().position(Batch::is_large) else { return Ok(()) };
+    if index > 0 {
+        page.batches.truncate(index);
+        return Ok(());
+    }
+    let (name, partition, batch) = (&topic.name, page.partition, &page.batches[0]);
+    let detail = format!(
+        "the record at offset {} of {name}/{partition} needs a batch of {} bytes, and this client reads batches of up \
+         to {BATCH_BYTES_MAX} bytes: upgrade the client, read the record as JSON, or send `Accept: {LARGE_BATCH_MEDIA_TYPE}`",
+        batch.base_offset(),
+        batch.bytes().len()
+    );
+    Err(ServiceError::new(ErrorCode::RecordTooLarge, detail).partition(partition))
 }
 
 /// What is asked for.
@@ -70,6 +95,8 @@ struct ReadOptions {
     responses(
         (status = 200, description = "Committed records, possibly none. `Accept` selects JSON, JSON lines, record batches or a live stream",
          content((Polled = "application/json"), (String = "application/x-ndjson"), (Vec<u8> = "application/vnd.pubsub.batch"), (String = "text/event-stream"))),
+        (status = 413, description = "RECORD_TOO_LARGE: the next batch exceeds 4 MiB, and `Accept` is the batch \
+            media type without `;large=true`", body = Problem),
         (status = 422, description = "OFFSET_OUT_OF_RANGE, VALIDATION_FAILED", body = Problem),
         (status = 500, description = "CORRUPT_RECORD", body = Problem),
         (status = 503, description = "UNAVAILABLE; OVERLOADED: too many streams are open on this broker, or it has no memory for the response", body = Problem),
@@ -109,6 +136,9 @@ pub(crate) async fn records(
     let (mut page, bytes_max, lease) = reading.leased_page(cursor, wanted.until).await?;
     if form == Form::Batches {
         page.cut_at_log_start().map_err(|error| internal("remove deleted records from a batch", &error))?;
+        if !accepts_large(&call.headers) {
+            stop_at_large_batch(&topic, &mut page)?;
+        }
     } else if is_beyond(page.from, page.log_end) {
         return Err(beyond(&topic.name, partition, page.from, page.log_end));
     }

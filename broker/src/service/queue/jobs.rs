@@ -46,11 +46,9 @@ const REDELIVERED_PAGE_AGE_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn read(taking: &Taking, taken: &[(Receipt, u32)]) -> (Vec<Job>, Verdicts, Lease) {
     let mut reserved = None;
     if !taken.is_empty() {
-        reserved = taking
-            .service
-            .memory
-            .reserve(taking.cx.connection.as_ref(), POLL_BYTES_MAX, Instant::now())
-            .await;
+        let (memory, batch_bytes) = (&taking.service.memory, taking.topic.entry.config.batch_bytes_max());
+        reserved =
+            memory.reserve(taking.cx.connection.as_ref(), batch_bytes, POLL_BYTES_MAX, Instant::now()).await;
     }
     // Without memory the limit is 0, and all records are released.
     let (lease, bytes_max) = reserved.unwrap_or_default();

@@ -104,6 +104,10 @@ impl Courier {
     /// Returns how many publishes of the delivery are done; `None` if nobody knows of any.
     async fn publish(&mut self, delivery: &Delivery) -> Option<usize> {
         let Delivery { service, led, term, waiting } = delivery;
+        let _admitted = match Topic::of(&*service.cluster_layer().image()?, self.to.topic) {
+            Some(topic) => service.memory.admit_copy(&topic.entry.config).await,
+            None => None,
+        };
         let waiting = read(service.cluster_layer(), led.0, waiting).await?;
         let image = service.cluster_layer().image()?;
         let metrics = &service.cluster_layer().inner.metrics;
@@ -149,7 +153,7 @@ fn is_lost(error: &ServiceError) -> bool {
     matches!(error.code(), ErrorCode::OutOfOrder | ErrorCode::DuplicateSequence | ErrorCode::ProducerFenced)
 }
 
-/// Returns the first ones that make one batch together.
+/// Returns the first ones that make one batch together. A large record makes one by itself.
 fn fitting(waiting: &[Waiting]) -> &[Waiting] {
     let (mut records, mut bytes) = (0, HEADER_BYTES);
     let fits = |waiting: &&Waiting| {
@@ -157,7 +161,7 @@ fn fitting(waiting: &[Waiting]) -> &[Waiting] {
         bytes += waiting.records.bytes().len() - HEADER_BYTES;
         records <= BATCH_RECORDS_MAX && bytes <= BATCH_BYTES_MAX
     };
-    &waiting[..waiting.iter().take_while(fits).count()]
+    &waiting[..waiting.iter().take_while(fits).count().max(1).min(waiting.len())]
 }
 
 /// Returns one batch for each partition. All records go where they were meant to, except that keys choose again in a topic that has

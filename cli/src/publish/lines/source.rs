@@ -5,8 +5,8 @@ use crate::publish::recipe::Refusal;
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use std::io::{BufRead, BufReader, Cursor, Error, Read};
 
-/// Longest line that is read, bytes: the largest record as JSON, with every character escaped.
-pub(super) const LINE_BYTES_MAX: usize = 8 << 20;
+/// Longest line that is read, bytes: no request to a broker can be longer.
+pub(super) const LINE_BYTES_MAX: usize = pubsub_core::limits::BODY_BYTES_MAX;
 /// How much of a text shows whether every other byte of it is zero.
 const SAMPLE_BYTES: usize = 64;
 

@@ -22,12 +22,17 @@ class Message:
 class EventParser:
     """Cuts a stream into messages."""
 
-    _rest: bytes = b""
+    #: The pieces of an incomplete line. That of a large record has hundreds, which are joined only once.
+    _rest: list[bytes] = field(default_factory=list)
     _lines: list[str] = field(default_factory=list)
 
     def feed(self, chunk: bytes) -> Iterator[Message]:
         """Take what came, and return the messages that are whole now."""
-        *lines, self._rest = (self._rest + chunk).split(b"\n")
+        self._rest.append(chunk)
+        if b"\n" not in chunk:
+            return
+        *lines, rest = b"".join(self._rest).split(b"\n")
+        self._rest = [rest]
         for raw in lines:
             line = raw.rstrip(b"\r").decode("utf-8", "replace")
             if line:

@@ -19,7 +19,7 @@ fn views() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
         &["-1", "0", "5"],
         &["-7", "0", "5"],
         &["1", "2", "3", "4"],
-        &["0", "100", "1048588"],
+        &["0", "100", "1048588", "1048589", "10485772"],
         &["producer", "gzip", "lz4"],
         &["true", "false"],
     ];
@@ -83,6 +83,13 @@ fn every_default_is_valid_and_changes_no_behavior() {
 }
 
 #[test]
+fn a_record_limit_just_above_the_default_survives_edits_of_other_settings() {
+    let config = TopicConfig { max_record_bytes: Some(1_048_580), ..TopicConfig::with_copies(3, 2) };
+    assert_eq!(edit(&config, RETENTION_MS, Edit::Delete), config);
+    assert_eq!(set(&[(MESSAGE_BYTES, "10485772")]).unwrap().max_record_bytes, Some(10 << 20));
+}
+
+#[test]
 fn retention_applies_only_while_the_policy_includes_delete() {
     let compacted = set(&[(POLICY, "compact"), (RETENTION_MS, "5")]).unwrap();
     assert_eq!((compacted.retention_ms, compacted.is_only_compacted()), (None, true));
@@ -101,7 +108,7 @@ fn an_invalid_value_is_refused_with_the_name_of_its_setting() {
         (RETENTION_MS, "soon"),
         (POLICY, "compact,shred"),
         (MIN_ISR, "0"),
-        (MESSAGE_BYTES, "1048589"),
+        (MESSAGE_BYTES, "10485773"),
         ("segment.bytes", "1024"),
         ("segment.bytes", "2147483648"),
         ("min.cleanable.dirty.ratio", "NaN"),

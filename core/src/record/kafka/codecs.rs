@@ -1,31 +1,30 @@
 //! The compression codecs of Kafka batches.
 
-use crate::limits::BATCH_BYTES_MAX;
 use crate::record::BatchError;
 use std::io::{Read, Write};
 
 /// Returns the records' bytes.
 ///
 /// # Errors
-/// [`BatchError::Limits`] where they are more than a batch may have, [`BatchError::Compression`] where they can't be had.
-pub(super) fn decompressed(codec: u16, bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
+/// [`BatchError::Limits`] where they are more than `bytes_max`, [`BatchError::Compression`] where they can't be had.
+pub(super) fn decompressed(codec: u16, bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     let bounded = |from: &mut dyn Read| {
         let mut plain = Vec::new();
-        let limit = u64::try_from(BATCH_BYTES_MAX).expect("small");
+        let limit = u64::try_from(bytes_max).expect("small");
         from.take(limit + 1).read_to_end(&mut plain).map_err(|_| BatchError::Compression)?;
-        within(plain.len()).map(|_| plain)
+        within(plain.len(), bytes_max).map(|_| plain)
     };
     match codec {
         1 => bounded(&mut flate2::read::GzDecoder::new(bytes)),
-        2 => unsnapped(bytes),
+        2 => unsnapped(bytes, bytes_max),
         3 => bounded(&mut lz4_flex::frame::FrameDecoder::new(bytes)),
         4 => bounded(&mut zstd::stream::read::Decoder::new(bytes).map_err(|_| BatchError::Compression)?),
         _ => Err(BatchError::Compression),
     }
 }
 
-fn within(length: usize) -> Result<usize, BatchError> {
-    if length <= BATCH_BYTES_MAX { Ok(length) } else { Err(BatchError::Limits { count: 0, length }) }
+fn within(length: usize, bytes_max: usize) -> Result<usize, BatchError> {
+    if length <= bytes_max { Ok(length) } else { Err(BatchError::Limits { count: 0, length }) }
 }
 
 /// The way back. Snappy's block goes without the frame that Java's clients add and do not need.
@@ -47,13 +46,13 @@ pub(super) fn compressed(codec: u16, records: &[u8]) -> Vec<u8> {
 }
 
 /// Java's clients put Snappy's blocks into a frame of their own, others send one bare block.
-fn unsnapped(bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
+fn unsnapped(bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
     const FRAMED: &[u8] = b"\x82SNAPPY\0";
     let mut plain = Vec::new();
     let mut add = |block: &[u8]| {
         let length = snap::raw::decompress_len(block).map_err(|_| BatchError::Compression)?;
         let start = plain.len();
-        plain.resize(within(start.saturating_add(length))?, 0);
+        plain.resize(within(start.saturating_add(length), bytes_max)?, 0);
         snap::raw::Decoder::new().decompress(block, &mut plain[start..]).map_err(|_| BatchError::Compression)
     };
     let Some(framed) = bytes.strip_prefix(FRAMED) else {

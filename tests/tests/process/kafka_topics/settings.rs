@@ -63,7 +63,7 @@ async fn an_invalid_topic_gets_the_error_code_that_kafka_returns() {
         (NewTopic { assignments: &[(0, &[1])], partitions: 1, ..valid }, 42, "-1"),
         (NewTopic::new(&name, &[("no.such", "1")]), 40, "no.such"),
         (NewTopic::new(&name, &[("retention.ms", "soon")]), 40, "retention.ms"),
-        (NewTopic::new(&name, &[("max.message.bytes", "10485760")]), 40, "1048588"),
+        (NewTopic::new(&name, &[("max.message.bytes", "10485773")]), 40, "10485772"),
     ] {
         for validate_only in [true, false] {
             let refused = admin.create(NewTopic { validate_only, ..topic }).await;

@@ -2,9 +2,11 @@
 
 use super::{HOLDER, RELAY, Setup, fetched, send_fetch};
 use futures::future::join_all;
+use pubsub_core::limits::LARGE_RECORD_BYTES_MAX;
+use pubsub_core::wire::client::LARGE_BATCH_MEDIA_TYPE;
 use pubsub_tests::cluster::await_condition::scaled;
 use pubsub_tests::cluster::shared::alone;
-use pubsub_tests::http::Http;
+use pubsub_tests::http::{Content, Http};
 use pubsub_tests::kafka::{Connection, batch};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -152,6 +154,32 @@ async fn flood(kinds: &[Kind], via: u32, readers: usize) {
         format!("{kinds:?} at {via}: peaks of {peaks:?} MiB, {rounds} rounds, slowest requests {slowest:?}");
     eprintln!("{result}");
     assert!(peaks.iter().all(|peak| *peak < PEAK_MIB_MAX), "{result}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn many_readers_of_a_large_record_take_bounded_memory() {
+    let _alone = alone().await;
+    let (setup, http) = (Setup::new(1, 0, 0, 0).await, Http::new());
+    let url = format!("{}/admin/topics/{}", setup.cluster.url(HOLDER), setup.topic.name);
+    let raise = Content::json(json!({"max_record_bytes": LARGE_RECORD_BYTES_MAX}).to_string());
+    http.send("PATCH", &url, raise).await.unwrap().expect(200);
+    let record = Content::of("application/octet-stream", vec![0xff; LARGE_RECORD_BYTES_MAX]);
+    setup.topic.post(HOLDER, "?timeout_ms=60000", record).await.unwrap().expect(200);
+    let mut slow = Vec::new();
+    for (number, kind) in (0..28).zip(HTTP.iter().chain(&[Kind::Kafka, Kind::KafkaOutside]).cycle()) {
+        slow.push(slow_reader(&setup, *kind, [HOLDER, RELAY][number % 2], number).await);
+    }
+    // Together they read 640 MiB.
+    let read = async |number: usize| {
+        let url = setup.topic.url([HOLDER, RELAY][number % 2], "records?wait_ms=55000");
+        let accept = Content::default().with("accept", LARGE_BATCH_MEDIA_TYPE);
+        let page = http.send("GET", &url, accept).await.unwrap();
+        assert!(page.body.len() > LARGE_RECORD_BYTES_MAX, "{page}");
+    };
+    join_all((0..64).map(read)).await;
+    let peaks = [HOLDER, RELAY].map(|id| setup.statistic(id, "status", "VmHWM:") >> 10);
+    eprintln!("peaks of {peaks:?} MiB");
+    assert!(peaks.iter().all(|peak| *peak < PEAK_MIB_MAX), "peaks of {peaks:?} MiB");
 }
 
 #[tokio::test(flavor = "multi_thread")]

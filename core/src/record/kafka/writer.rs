@@ -1,0 +1,88 @@
+//! Encoding records as a Kafka batch.
+
+use super::{HEAD, KafkaRecord, headers, sign};
+use crate::record::{Batch, ValueKind};
+use bytes::{BufMut, Bytes, BytesMut};
+
+pub(super) fn put_varint(out: &mut Vec<u8>, number: i64) {
+    let mut rest = (number << 1 ^ number >> 63).cast_unsigned();
+    while rest > 0x7f {
+        out.push(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
+        rest >>= 7;
+    }
+    out.push(u8::try_from(rest).expect("seven bits"));
+}
+
+pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    let length = bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).expect("bounded by limits"));
+    put_varint(out, length);
+    out.extend_from_slice(bytes.unwrap_or_default());
+}
+
+/// Writes a batch in Kafka's format, uncompressed and of no producer: who reads it asks for neither.
+pub(in crate::record) struct Writer {
+    out: Vec<u8>,
+    /// The record that is being written, whose length goes before it.
+    record: Vec<u8>,
+    count: u32,
+}
+
+impl Writer {
+    pub(in crate::record) fn new(capacity: usize) -> Self {
+        let mut out = Vec::with_capacity(HEAD + capacity);
+        out.resize(HEAD, 0);
+        Self { out, record: Vec::new(), count: 0 }
+    }
+
+    pub(in crate::record) fn push(&mut self, record: &KafkaRecord<'_>) {
+        let out = &mut self.record;
+        out.clear();
+        out.push(0);
+        put_varint(out, record.timestamp_delta);
+        put_varint(out, record.delta.into());
+        put_bytes(out, record.key);
+        put_bytes(out, record.value);
+        record.headers.write(out);
+        put_bytes(&mut self.out, Some(&self.record));
+        self.count += 1;
+    }
+
+    /// Finishes a batch that spans so many offsets.
+    pub(in crate::record) fn finish(
+        mut self,
+        span: u32,
+        first_timestamp_ms: i64,
+        max_timestamp_ms: i64,
+    ) -> BytesMut {
+        let mut head = &mut self.out[16..HEAD];
+        head.put_u8(2);
+        head.put_u32(0);
+        head.put_u16(0);
+        head.put_u32(span - 1);
+        head.put_i64(first_timestamp_ms);
+        head.put_i64(max_timestamp_ms);
+        head.put_i64(-1);
+        head.put_i16(-1);
+        head.put_i32(-1);
+        head.put_u32(self.count);
+        sign(&mut self.out);
+        Bytes::from(self.out).into()
+    }
+}
+
+/// Writes a plain batch that spans so many offsets in Kafka's format.
+pub(super) fn write_batch(plain: &Batch, span: u32) -> BytesMut {
+    let first = plain.records().next().map_or(0, |record| record.timestamp_ms);
+    let (mut out, mut reader) = (Writer::new(plain.bytes().len()), headers::Reader::new());
+    for record in plain.records() {
+        let headers = reader.read(record.headers, &[]);
+        out.push(&KafkaRecord {
+            delta: u32::try_from(record.offset - plain.base_offset()).expect("within a batch"),
+            timestamp_delta: record.timestamp_ms - first,
+            key: record.key,
+            value: (record.kind != ValueKind::None).then_some(record.value),
+            headers,
+        });
+    }
+    out.finish(span, first, plain.base_timestamp_ms())
+}
