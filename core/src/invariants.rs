@@ -37,6 +37,16 @@ pub enum Invariant {
     W1,
     /// Of the records of one key one is handed out at a time, in order.
     W2,
+    /// No record or offset of an aborted or undecided transaction is read as committed.
+    X1,
+    /// A transaction commits in all its partitions and groups or in none, and an acknowledged commit is kept.
+    X2,
+    /// A fenced producer commits nothing.
+    X3,
+    /// After faults stop, every transaction ends.
+    X4,
+    /// What a replica knows of transactions follows from its log.
+    X5,
     /// Data is removed only after a tombstone, or below a log start that is not above the high watermark.
     T1,
     /// After faults stop, leadership and ISRs recover.

@@ -21,6 +21,7 @@ pub mod scenarios;
 mod shell;
 mod shrink;
 mod trace;
+mod transactors;
 pub mod workers;
 mod workload;
 pub mod world;
@@ -72,6 +73,8 @@ pub struct Report {
     pub read: u64,
     /// Commits of group members that were acknowledged.
     pub commits: u64,
+    /// Transactions that committed.
+    pub transactions: u64,
 }
 
 /// A broken invariant and how to see it again.
@@ -226,6 +229,7 @@ impl World {
             acknowledged: self.clients.acknowledged,
             read: self.clients.consumers.iter().map(|consumer| consumer.records).sum(),
             commits: self.members.commits,
+            transactions: self.transactors.checks.count(true),
         }
     }
 }

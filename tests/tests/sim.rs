@@ -46,7 +46,7 @@ fn survives(mix: &Scenario) {
     let rate = |count: u64| f64::from(u32::try_from(count).unwrap_or(u32::MAX)) / seconds.max(0.001);
     println!(
         "{}: {share} seeds in {seconds:.1} s: {:.1} seeds/s, {:.0} steps/s, {:.0} simulated s; {} terms, {} images, \
-         {} batches, {} acknowledged, {} read, {} commits of groups",
+         {} batches, {} acknowledged, {} read, {} commits of groups, {} transactions",
         mix.name,
         rate(share),
         rate(sum(|report| report.steps)),
@@ -57,6 +57,7 @@ fn survives(mix: &Scenario) {
         sum(|report| report.acknowledged),
         sum(|report| report.read),
         sum(|report| report.commits),
+        sum(|report| report.transactions),
     );
     assert!(sum(|report| report.acknowledged) >= share, "the clients of {} get nothing done", mix.name);
 }
@@ -89,6 +90,16 @@ fn no_invariant_breaks_in_a_replication_storm() {
 #[test]
 fn no_invariant_breaks_while_replicas_move() {
     survives(&MIXES[5]);
+}
+
+#[test]
+fn no_invariant_of_transactions_breaks_under_ordinary_faults() {
+    survives(&MIXES[6]);
+}
+
+#[test]
+fn no_invariant_of_transactions_breaks_in_a_replication_storm() {
+    survives(&MIXES[7]);
 }
 
 #[test]

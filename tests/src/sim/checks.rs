@@ -5,6 +5,7 @@ mod copies;
 pub mod groups;
 pub mod logs;
 pub mod metadata;
+pub mod transactions;
 
 use pubsub_core::invariants::Invariant;
 

@@ -119,7 +119,7 @@ impl Clients {
     /// # Errors
     /// R1 or R3.
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
-        for record in extended.batches.iter().flat_map(Batch::records) {
+        for record in extended.batches.iter().filter(|batch| batch.is_plain()).flat_map(Batch::records) {
             let Some(publish) = ticket_of(record.value).and_then(|ticket| self.publishes.get_mut(&ticket))
             else {
                 continue;

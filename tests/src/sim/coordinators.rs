@@ -196,7 +196,13 @@ impl World {
             GroupInput::TimedOut { ticket } => self.ended(id, ticket, None).map(drop),
             GroupInput::Step { leader_epoch, input } => {
                 let again = matches!(input, Input::Tick);
-                self.step_groups(id, Some(leader_epoch), input)?;
+                let held = self.nodes[&id]
+                    .process
+                    .as_ref()
+                    .and_then(|process| process.groups.as_ref()?.groups.as_ref());
+                if !again || self.workers.is_at_work() || held.is_some_and(|groups| groups.is_timed()) {
+                    self.step_groups(id, Some(leader_epoch), input)?;
+                }
                 if again {
                     self.tick_groups(id, leader_epoch);
                 }
@@ -317,11 +323,12 @@ impl World {
         self.tick_groups(id, term);
     }
 
-    /// Tells a coordinator in a while that time has passed, where there are workers.
+    /// Tells a coordinator in a while that time has passed, where there are workers or transactions.
     fn tick_groups(&mut self, id: BrokerId, term: LeaderEpoch) {
         let process = self.nodes.get(&id).and_then(|node| node.process.as_ref());
         let held = process.and_then(|process| process.groups.as_ref());
-        if self.workers.is_at_work() && held.is_some_and(|held| held.leader_epoch == term) {
+        let needs_time = self.workers.is_at_work() || self.transactors.are_active();
+        if needs_time && held.is_some_and(|held| held.leader_epoch == term) {
             self.give_coordinator(id, term, TICK_MS, Input::Tick);
         }
     }
@@ -346,6 +353,7 @@ impl World {
                 | Input::Deleted { .. }
                 | Input::Looked { .. }
                 | Input::Buried { .. }
+                | Input::MarkersWritten { .. }
                 | Input::Tick => Ok(()),
             };
         };
@@ -379,6 +387,7 @@ impl World {
                 let input = Box::new(partition::Input::Trim { partition, leader_epoch: term, to });
                 self.schedule_inner(id, Happening::Replicas { process: serial, input });
             }
+            Action::WriteMarkers(ending) => self.start_marker_writer(id, serial, term, ending),
             Action::Expired(_) => unreachable!("expiry is disabled"),
             Action::Reload => {
                 let process = self.nodes.get_mut(&id).and_then(|node| node.process.as_mut());

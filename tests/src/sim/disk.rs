@@ -3,7 +3,7 @@
 
 use pubsub_core::control::Hard;
 use pubsub_core::ids::{At, BrokerId, ControllerEpoch, LeaderEpoch, Offset, StorageId, TopicPartition};
-use pubsub_core::partition::{ProducerBatch, ReplicaWrite, StoredReplica, WriteId};
+use pubsub_core::partition::{ProducerBatch, ReplicaWrite, StoredReplica, TransactionBatch, WriteId};
 use pubsub_core::record::Batch;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,6 +24,8 @@ pub struct Log {
     pub batches: Vec<Batch>,
     /// What is remembered of idempotent producers.
     pub producers: Vec<ProducerBatch>,
+    /// What is remembered of transactions.
+    pub transactions: Vec<TransactionBatch>,
 }
 
 impl Log {
@@ -39,6 +41,7 @@ impl Log {
             *self = Self { log_start: to, log_end: to, ..Self::default() };
         }
         write.remember(&mut self.producers);
+        write.remember_transactions(&mut self.transactions);
         self.epochs.extend(&write.epoch_starts);
         if !self.epochs.is_sorted() {
             return Err(format!("epoch starts out of order: {:?}", self.epochs));
@@ -55,7 +58,11 @@ impl Log {
         }
         // The store writes it down now and then only, unless something else changes.
         let grew = (self.leader_epoch, self.log_start) == (write.leader_epoch, write.log_start);
-        if !grew || write.truncate_to.is_some() || self.log_end.is_multiple_of(3) {
+        if !grew
+            || write.truncate_to.is_some()
+            || !write.resolved.is_empty()
+            || self.log_end.is_multiple_of(3)
+        {
             self.high_watermark = write.high_watermark;
         }
         self.leader_epoch = write.leader_epoch;
@@ -181,6 +188,7 @@ impl Disk {
                 high_watermark: log.high_watermark,
                 epochs: log.epochs.clone(),
                 producers: log.producers.clone(),
+                transactions: log.transactions.clone(),
             })
             .collect()
     }

@@ -384,6 +384,7 @@ impl World {
             !lost && !self.logs.is_excused(*partition, *min_isr)
         });
         let whole: BTreeSet<TopicPartition> = whole.map(|(partition, _)| partition).collect();
+        self.finish_transactions()?;
         self.finish_producers(&whole)?;
         self.finish_members(&whole)?;
         let kept = self.check_kept(&partitions);

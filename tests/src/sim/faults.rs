@@ -181,7 +181,7 @@ pub fn replication_storm(world: &mut World) -> Flow {
     world.heal_and_converge()
 }
 
-fn one_replication_fault(world: &mut World, may_lose_volume: bool) {
+pub(super) fn one_replication_fault(world: &mut World, may_lose_volume: bool) {
     let (one, other) = (someone(world), someone(world));
     match world.rng.below(14) {
         0..3 => restart(world, one),

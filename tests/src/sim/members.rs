@@ -268,6 +268,7 @@ impl World {
             again: false,
             instance: None,
             annotation: member.is_subscriber.then(Annotation::default),
+            transaction: None,
         };
         let ticket = self.note_ask(which, Asked::Commit { member_epoch, partition, offset });
         Some((ticket, request))
@@ -313,6 +314,7 @@ impl World {
     ) -> Checked {
         self.worker_answered(ticket, &result)?;
         self.kafka_answered(ticket, &result)?;
+        self.transactor_answered(ticket, &result)?;
         let Some(ask) = self.members.asks.remove(&ticket.0) else { return Ok(()) };
         let now = self.now;
         let void = self.groups_are_excused();

@@ -62,7 +62,7 @@ impl Producers {
     /// P1.
     pub fn committed(&mut self, extended: &Extended, start: Offset) -> Checked {
         for batch in &extended.batches {
-            let Some(producer) = batch.producer() else { continue };
+            let Some(producer) = batch.producer().filter(|_| !batch.is_marker()) else { continue };
             let key = (extended.partition, producer.id);
             let next = (producer.epoch, producer.first_sequence + batch.count(), batch.end_offset());
             let before = self.committed.insert(key, next);

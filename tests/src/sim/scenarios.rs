@@ -7,6 +7,7 @@ mod idle;
 mod moves;
 mod producers;
 mod replication;
+mod transactions;
 mod volumes;
 
 use super::world::{Flow, World};
@@ -23,17 +24,19 @@ const fn five(name: &'static str, script: Script) -> Scenario {
 }
 
 /// Random mixes.
-pub const MIXES: [Scenario; 6] = [
+pub const MIXES: [Scenario; 8] = [
     three("ordinary_3", faults::ordinary),
     Scenario { name: "ordinary_5", brokers: 5, voters: 3, script: faults::ordinary },
     three("election_storm_3", faults::election_storm),
     five("election_storm_5", faults::election_storm),
     three("replication_storm", faults::replication_storm),
     Scenario { name: "changes_5", brokers: 5, voters: 3, script: changes::changes },
+    three("transactions_3", transactions::transactions_under_faults),
+    three("transaction_storm", transactions::transactions_in_a_replication_storm),
 ];
 
 /// The named courses of events that break naive designs.
-pub const NAMED: [Scenario; 61] = [
+pub const NAMED: [Scenario; 63] = [
     three("split_brain_classic_bully", election::split_brain_classic_bully),
     three("late_coordinator_message", election::late_coordinator_message),
     three("promise_forgotten_on_crash", election::promise_forgotten_on_crash),
@@ -79,6 +82,8 @@ pub const NAMED: [Scenario; 61] = [
     three("kafka_subscribers_rebalance", groups::kafka_subscribers_rebalance),
     three("kafka_subscribers_under_faults", groups::kafka_subscribers_under_faults),
     three("workers_of_lost_coordinators", groups::workers_of_lost_coordinators),
+    three("late_transactional_requests", transactions::late_transactional_requests),
+    three("coordinator_cut_off_at_commit", transactions::coordinator_cut_off_at_commit),
     three("voter_replaced_in_one_step", bad_days::voter_replaced_in_one_step),
     three("cpu_starved_wakes_and_campaigns", bad_days::cpu_starved_wakes_and_campaigns),
     three("prevote_ping_pong", bad_days::prevote_ping_pong),

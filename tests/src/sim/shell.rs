@@ -1,6 +1,7 @@
 //! What a broker's shell does, in the simulation: it performs the machines' actions in order and carries inputs to
 //! them. It decides nothing; what it sees, it shows the checks.
 
+use super::checks::transactions::view_matches;
 use super::checks::{Checked, ensure};
 use super::network::{Body, Packet, kind, role_name};
 use super::world::{Happening, World};
@@ -252,20 +253,29 @@ impl World {
             self.logs.hidden(id, partition);
             return Ok(());
         };
-        process.views.insert(partition, view.clone());
+        // Most views differ from the one before only in their followers.
+        let is_new = process.views.insert(partition, view.clone()).is_none_or(|before| {
+            let ends = |view: &ReplicaView| (view.log_start, view.high_watermark, view.log_end);
+            ends(&before) != ends(view) || before.transactions != view.transactions
+        });
         if excused {
             self.logs.excuse(partition);
             return Ok(());
         }
         let empty = super::disk::Log::default();
         let log = node.disk.written.get(&partition).unwrap_or(&empty);
-        let Some(extended) = self.logs.shows(id, serial, partition, view, log)? else { return Ok(()) };
+        let extended = self.logs.shows(id, serial, partition, view, log)?;
+        if is_new && self.transactors.writes_to(partition) {
+            view_matches(view, log)?;
+        }
+        let Some(extended) = extended else { return Ok(()) };
         self.note(id, "committed", view.high_watermark, || {
             format!("{partition} as {}", role_name(view.role))
         });
         let start = self.logs.start(partition);
         self.clients.committed(&extended, start)?;
         self.producers.committed(&extended, start)?;
+        self.transactors.checks.committed(&extended)?;
         if self.is_groups(partition) {
             self.members.checks.committed(&extended)?;
         }
@@ -293,6 +303,7 @@ impl World {
             }
             partition::Action::Answer { id: request, reply } => self.answer(id, request, reply),
             partition::Action::Acked { ticket, result } => {
+                self.transactor_appended(ticket, result.as_ref().err());
                 if self.groups_appended(id, serial, ticket, &result)? || self.produced(ticket, &result)? {
                     return Ok(());
                 }

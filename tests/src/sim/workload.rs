@@ -24,6 +24,10 @@ impl World {
         let Some(every) = self.workload_every else { return Ok(()) };
         let at = self.now + self.rng.between(every);
         self.schedule(at, BrokerId(1), Happening::Workload);
+        if self.transactors.are_active() {
+            self.transactors_act();
+            self.read_committed()?;
+        }
         match self.rng.below(100) {
             0..2 => self.random_admin(),
             2..30 => return self.random_read(),

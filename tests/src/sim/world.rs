@@ -13,6 +13,7 @@ use super::node::{Clock, Node, Process};
 use super::producers::Producers;
 use super::rng::Rng;
 use super::trace::Trace;
+use super::transactors::{self, Transactors};
 use super::workers::Workers;
 use pubsub_core::control::{self, Control, ControlConfig, VERSIONS};
 use pubsub_core::ids::{At, BrokerEpoch, BrokerId, RunId, StorageId};
@@ -50,6 +51,8 @@ pub(crate) enum Happening {
     Replicas { process: u64, input: Box<partition::Input> },
     /// From the shell to the groups.
     Groups { process: u64, input: Box<GroupInput> },
+    /// A request of a transaction arrives, at whichever process runs.
+    Transactions(Box<transactors::Message>),
     /// Clients do something.
     Workload,
 }
@@ -117,6 +120,7 @@ pub struct World {
     pub members: Members,
     /// Workers that take single records.
     pub workers: Workers,
+    pub(crate) transactors: Transactors,
     pub(crate) coordinators: Coordinators,
     pub(crate) metadata: MetadataChecks,
     pub(crate) logs: LogChecks,
@@ -153,6 +157,7 @@ impl World {
             confirms: Confirms::default(),
             members: Members::default(),
             workers: Workers::default(),
+            transactors: Transactors::default(),
             coordinators: Coordinators::default(),
             metadata: MetadataChecks::default(),
             logs: LogChecks::default(),
@@ -436,6 +441,7 @@ impl World {
         let runs = |serial| self.nodes.get(&id).is_some_and(|node| node.runs(serial));
         match what {
             Happening::Packet(packet) => self.arrive(id, packet),
+            Happening::Transactions(message) => self.transactions_input(id, *message),
             Happening::Workload => self.workload(),
             Happening::Refused { process, peer } if runs(process) => {
                 self.control_input(id, control::Input::Unreachable { peer })

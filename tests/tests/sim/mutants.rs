@@ -72,6 +72,11 @@ mutants! {
     answering_before_the_commit_is_found: AnswerBeforeCommit in "group_coordinator_failover_steals" x 5;
     answering_workers_before_the_commit_is_found: AnswerBeforeCommit in "workers_of_lost_coordinators" x 20;
     handing_out_keys_together_is_found: KeysTogether in "workers_of_lost_coordinators" x 5;
+    opening_an_unverified_transaction_is_found: UnverifiedTransactions in "late_transactional_requests" x 20;
+    appending_a_repeated_marker_is_found: RepeatedMarkers in "late_transactional_requests" x 20;
+    markers_before_the_decision_are_found: MarkersBeforeDecision in "coordinator_cut_off_at_commit" x 30;
+    reading_open_transactions_is_found: StableAtHighWatermark in "late_transactional_requests" x 2;
+    accepting_a_fenced_producer_is_found: UnfencedTransactions in "late_transactional_requests" x 10;
     obeying_an_empty_map_is_found: DiscoveryReplaces in "discovery_restart_empty" x 2;
 }
 
@@ -117,7 +122,12 @@ fn every_rule_that_can_be_switched_off_is_tested() {
         | Weakening::SessionsOfBefore
         | Weakening::AnswerBeforeCommit
         | Weakening::KeysTogether
-        | Weakening::DiscoveryReplaces => 39,
+        | Weakening::UnverifiedTransactions
+        | Weakening::RepeatedMarkers
+        | Weakening::MarkersBeforeDecision
+        | Weakening::StableAtHighWatermark
+        | Weakening::UnfencedTransactions
+        | Weakening::DiscoveryReplaces => 44,
     };
     let mut rules = TESTED.to_vec();
     rules.sort_unstable();

@@ -69,6 +69,8 @@ scenarios! {
     kafka_subscribers_rebalance
     kafka_subscribers_under_faults
     workers_of_lost_coordinators
+    late_transactional_requests
+    coordinator_cut_off_at_commit
     voter_replaced_in_one_step
     cpu_starved_wakes_and_campaigns
     prevote_ping_pong

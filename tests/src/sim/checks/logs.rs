@@ -74,7 +74,7 @@ impl LogChecks {
 
     /// Returns which publish is committed at an offset.
     pub fn publish_at(&self, partition: TopicPartition, offset: Offset) -> Option<u64> {
-        let batch = self.committed(partition, offset, offset + 1).first()?;
+        let batch = self.committed(partition, offset, offset + 1).first().filter(|batch| batch.is_plain())?;
         batch.records().find(|record| record.offset == offset).and_then(|record| ticket_of(record.value))
     }
 

@@ -161,6 +161,7 @@ impl World {
         let read = member.owned.iter().filter(|(_, next)| **next > 0);
         let offsets = read.map(|(at, next)| (*at, next.cast_signed())).collect();
         Some(Request::Commit {
+            transaction: None,
             group: group(),
             consumer: Some(consumer(&member.name)),
             generation,

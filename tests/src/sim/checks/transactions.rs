@@ -1,0 +1,201 @@
+//! X1 to X3 and X5: what transactional producers asked for and were told, against what the committed logs make of it.
+
+use super::logs::Extended;
+use super::{Checked, ensure};
+use crate::sim::clients::ticket_of;
+use crate::sim::disk::Log;
+use pubsub_core::ids::{Offset, TopicPartition};
+use pubsub_core::invariants::Invariant;
+use pubsub_core::partition::{OpenTransaction, ReplicaView};
+use pubsub_core::record::Batch;
+use pubsub_core::record::transaction::{Part, ProducerEpoch, TransactionNumber};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A transaction as its producer means it. Its index is also the offset that it commits.
+#[derive(Clone, Debug)]
+pub struct Transaction {
+    /// The index of its transactional id.
+    pub name: usize,
+    /// Its producer.
+    pub producer: ProducerEpoch,
+    /// The values of its batches.
+    pub values: Vec<u64>,
+    /// The partition for which it commits an offset.
+    pub offset_of: Option<u32>,
+    /// Whether its producer asked to commit or to abort.
+    pub asked: Option<bool>,
+    /// Whether it first asked after a higher epoch had been given out.
+    pub is_fenced: bool,
+    /// Whether it committed, and the first evidence of that.
+    pub result: Option<(bool, String)>,
+}
+
+/// All transactions of a run.
+#[derive(Debug, Default)]
+pub struct TransactionChecks {
+    /// By index.
+    pub all: Vec<Transaction>,
+    /// The transaction of each value.
+    owners: BTreeMap<u64, usize>,
+    /// The batches in the committed logs that await a marker, by partition and producer id.
+    open: BTreeMap<(TopicPartition, u64), Vec<(Offset, u64)>>,
+    /// Whether the marker after a batch commits it.
+    decided: BTreeMap<(TopicPartition, Offset), bool>,
+    committed_values: BTreeSet<u64>,
+    /// The newest marker of each producer id in each partition.
+    markers: BTreeMap<(TopicPartition, u64), (Offset, TransactionNumber)>,
+}
+
+impl TransactionChecks {
+    /// Adds a transaction, and returns its index.
+    pub fn begin(&mut self, transaction: Transaction) -> usize {
+        let index = self.all.len();
+        self.owners.extend(transaction.values.iter().map(|value| (*value, index)));
+        self.all.push(transaction);
+        index
+    }
+
+    /// Takes evidence of how a transaction ended: a marker, a committed offset or a response.
+    ///
+    /// # Errors
+    /// X1 if nobody asked for the commit, X2 if other evidence contradicts it, X3 if its producer was fenced.
+    pub fn ended(&mut self, index: usize, commits: bool, evidence: String) -> Checked {
+        let transaction = &mut self.all[index];
+        let before = transaction.result.get_or_insert_with(|| (commits, evidence.clone())).0;
+        let detail = || format!("transaction {index} has commits={commits} by {evidence}: {transaction:?}");
+        ensure(!commits || !transaction.is_fenced, Invariant::X3, detail)?;
+        ensure(before == commits, Invariant::X2, detail)?;
+        ensure(!commits || transaction.asked == Some(true), Invariant::X1, detail)
+    }
+
+    /// Takes newly committed batches.
+    ///
+    /// # Errors
+    /// As [`Self::ended`].
+    pub fn committed(&mut self, Extended { partition, batches }: &Extended) -> Checked {
+        for batch in batches {
+            let Some((producer, part)) = batch.transaction() else { continue };
+            let open = self.open.entry((*partition, producer.id)).or_default();
+            if part == Part::Records {
+                let plain = batch.plain_of_kafka(true).expect("the simulator encoded it");
+                let value = plain.records().find_map(|record| ticket_of(record.value));
+                open.push((batch.base_offset(), value.expect("every record has a value")));
+                continue;
+            }
+            let commits = part == Part::Commit;
+            let number = TransactionNumber(batch.producer().map_or(0, |marker| marker.first_sequence));
+            self.markers.insert((*partition, producer.id), (batch.base_offset(), number));
+            for (offset, value) in std::mem::take(open) {
+                self.decided.insert((*partition, offset), commits);
+                self.committed_values.extend(commits.then_some(value));
+                let evidence = format!("the marker at {} for {offset} of {partition}", batch.base_offset());
+                self.ended(self.owners[&value], commits, evidence)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a transaction has ended in a partition, and all markers that say so are below `start`.
+    pub fn is_forgotten(&self, at: (TopicPartition, u64), number: TransactionNumber, start: Offset) -> bool {
+        self.markers.get(&at).is_some_and(|(offset, newest)| *offset < start && !number.is_after(*newest))
+    }
+
+    /// Checks whether a reader of committed records was given a batch or had it hidden.
+    ///
+    /// # Errors
+    /// X1.
+    pub fn read(&self, partition: TopicPartition, batch: &Batch, is_hidden: bool) -> Checked {
+        let is_visible = match batch.transaction() {
+            None => Some(true),
+            Some((_, Part::Records)) => self.decided.get(&(partition, batch.base_offset())).copied(),
+            Some((_, Part::Commit | Part::Abort)) => Some(false),
+        };
+        ensure(is_visible == Some(!is_hidden), Invariant::X1, || {
+            format!(
+                "a reader of {partition} passes {batch:?} with hidden={is_hidden}; committed: {is_visible:?}"
+            )
+        })
+    }
+
+    /// Returns the newest transaction of an id that is known to have committed an offset, for each partition.
+    pub fn offsets(&self, name: usize) -> BTreeMap<u32, usize> {
+        let committed = self.all.iter().enumerate().filter(|(_, it)| it.name == name && it.has_committed());
+        committed.filter_map(|(index, it)| Some((it.offset_of?, index))).collect()
+    }
+
+    /// Returns how many transactions are known to have committed, or to have aborted.
+    pub fn count(&self, commits: bool) -> u64 {
+        self.all
+            .iter()
+            .filter_map(|it| it.result.as_ref())
+            .map(|(result, _)| u64::from(*result == commits))
+            .sum()
+    }
+
+    /// Checks, once no transaction is open, that all batches of each committed one are committed.
+    ///
+    /// # Errors
+    /// X2.
+    pub fn all_kept(&self) -> Checked {
+        self.all.iter().filter(|it| it.has_committed()).try_for_each(|transaction| {
+            let is_whole = transaction.values.iter().all(|value| self.committed_values.contains(value));
+            ensure(is_whole, Invariant::X2, || format!("not all batches of {transaction:?} are committed"))
+        })
+    }
+}
+
+impl Transaction {
+    /// Returns whether there is evidence that it committed.
+    pub fn has_committed(&self) -> bool {
+        matches!(self.result, Some((true, _)))
+    }
+}
+
+/// Compares a replica's view with a scan of its log.
+///
+/// # Errors
+/// X5.
+pub fn view_matches(view: &ReplicaView, log: &Log) -> Checked {
+    // Going backwards, this has each producer's next marker.
+    let mut markers = BTreeMap::new();
+    let mut open = BTreeMap::new();
+    let mut stable = view.high_watermark;
+    let mut visible_end = view.log_start;
+    let says = |what: String| format!("{what} in {view:?}");
+    for batch in log.range(view.log_start, view.log_end).iter().rev() {
+        let offset = batch.base_offset();
+        let is_hidden = match batch.transaction() {
+            None => false,
+            Some((producer, Part::Records)) => {
+                let marker = markers.get(&producer.id).copied();
+                if marker.is_none_or(|(at, _)| at >= view.high_watermark) {
+                    stable = stable.min(offset);
+                }
+                open.extend(
+                    marker
+                        .is_none()
+                        .then_some((producer.id, OpenTransaction { producer, first_offset: offset })),
+                );
+                marker.is_some_and(|(_, part)| part == Part::Abort)
+            }
+            Some((producer, part)) => {
+                markers.insert(producer.id, (offset, part));
+                true
+            }
+        };
+        if offset < view.last_stable() {
+            ensure(view.hides(batch) == is_hidden, Invariant::X5, || {
+                says(format!("{batch:?} should have hidden={is_hidden}"))
+            })?;
+            visible_end = if is_hidden { visible_end } else { visible_end.max(batch.end_offset()) };
+        }
+    }
+    let is_equal = view.last_stable() == stable
+        && view.visible_end() == visible_end
+        && view.open_transactions().eq(open.values().copied());
+    ensure(is_equal, Invariant::X5, || {
+        says(format!(
+            "a scan gives the last stable offset {stable}, the visible end {visible_end} and {open:?}"
+        ))
+    })
+}

@@ -1,0 +1,71 @@
+//! Transactional producers. In every scenario they are replaced and fall silent, and their requests are late and repeated.
+
+use crate::sim::faults::{one_ordinary, one_replication_fault};
+use crate::sim::world::{Flow, World};
+use pubsub_core::control::Input;
+use pubsub_core::invariants::Invariant;
+
+fn begin(world: &mut World) -> Flow {
+    let topic = world.create_topic("orders", 2, 3, 2)?;
+    world.begin_groups()?;
+    world.begin_transactions(topic);
+    world.start_clients((10, 60));
+    Ok(())
+}
+
+/// The ordinary mix of faults.
+pub(super) fn transactions_under_faults(world: &mut World) -> Flow {
+    under(world, one_ordinary)
+}
+
+/// Logs are truncated, reset and read back while transactions are open.
+pub(super) fn transactions_in_a_replication_storm(world: &mut World) -> Flow {
+    under(world, one_replication_fault)
+}
+
+/// A transaction takes several commits in a row, so the cluster recovers after every few faults.
+fn under(world: &mut World, fault: fn(&mut World, bool)) -> Flow {
+    begin(world)?;
+    let may_lose_volume = world.rng.chance(400);
+    world.crash_rate = if world.rng.chance(300) { 10 } else { 0 };
+    for _ in 0..5 {
+        world.network.heal();
+        for id in world.ids() {
+            world.start(id);
+            world.disk_delay(id, (1, 4));
+            world.inject(id, Input::Storage { healthy: true });
+        }
+        world.run_for(1_500)?;
+        for _ in 0..4 {
+            world.fault(|world| fault(world, may_lose_volume));
+            let pause = world.rng.between((50, 900));
+            world.run_for(pause)?;
+        }
+    }
+    world.heal_and_converge()
+}
+
+/// No broker fails, so there are many transactions for late requests and replaced producers to disturb.
+pub(super) fn late_transactional_requests(world: &mut World) -> Flow {
+    begin(world)?;
+    world.run_for(12_000)?;
+    let counts = [true, false].map(|commits| world.transactors.checks.count(commits));
+    world.expect(!counts.contains(&0), Invariant::V1, || format!("commits and aborts: {counts:?}"))?;
+    world.heal_and_converge()
+}
+
+/// The coordinator is cut off from its followers just before a commit, whose producer then dies. It still reaches the partitions.
+pub(super) fn coordinator_cut_off_at_commit(world: &mut World) -> Flow {
+    begin(world)?;
+    for _ in 0..3 {
+        world.run_until(10_000, |world| world.transactors.is_committing())?;
+        let leader = world.groups_partition().and_then(|at| world.entry(at)).and_then(|entry| entry.leader);
+        let Some(coordinator) = leader else { continue };
+        world.network.isolate(coordinator, world.ids());
+        world.run_for(300)?;
+        world.transactors.kill_all();
+        world.run_for(4_000)?;
+        world.network.heal();
+    }
+    world.heal_and_converge()
+}

@@ -1,0 +1,398 @@
+//! Transactional producers of both versions of Kafka's protocol. They write to several partitions and a group, commit, abort,
+//! retry, fall silent, and live on after they were replaced.
+
+mod delivery;
+mod readers;
+
+pub(crate) use delivery::Message;
+
+use super::checks::Checked;
+use super::checks::transactions::{Transaction, TransactionChecks};
+use super::clients::Clients;
+use super::world::World;
+use crate::kafka::batch::{Producer, Record, encode_in_transaction};
+use delivery::{Purpose, Writer};
+use pubsub_core::control::Ticket;
+use pubsub_core::group::kafka::Annotation;
+use pubsub_core::group::transactions::{InTransaction, Operation, Outcome, Participants, TransactionError};
+use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
+use pubsub_core::ids::{GroupId, TopicId, TopicPartition};
+use pubsub_core::partition::{AppendError, Role};
+use pubsub_core::record::Batch;
+use pubsub_core::record::transaction::{ProducerEpoch, TransactionNumber};
+use std::collections::BTreeMap;
+
+/// How many transactional ids there are.
+const NAMES: usize = 2;
+/// Most producers of one id at a time.
+const PRODUCERS_MAX: usize = 3;
+/// How long a producer waits before it repeats a request, ms.
+const RETRY_MS: u64 = 150;
+/// Shortest and longest transaction timeout, ms.
+const TIMEOUT_MS: (u64, u64) = (1_000, 5_000);
+/// For how many partitions offsets are committed, so that later commits overwrite earlier ones.
+const OFFSETS: u64 = 4;
+
+/// One life of a producer.
+#[derive(Debug)]
+struct Transactor {
+    name: usize,
+    /// Whether it uses version 2, which adds participants implicitly and has an epoch for each transaction.
+    raises_epoch: bool,
+    producer: Option<ProducerEpoch>,
+    sequences: BTreeMap<TopicPartition, i32>,
+    stage: Stage,
+    /// Counts its requests, without repeats. A response to an earlier one is ignored.
+    step: u64,
+    rests_until: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Stage {
+    Init,
+    Ready,
+    /// The writes that are not acknowledged, of which it sends the last. In version 1 it first adds that participant.
+    Writing {
+        index: usize,
+        writes: Vec<Write>,
+        is_added: bool,
+    },
+    /// Without `is_clean` a write has an unknown outcome, so version 1 needs a new epoch afterwards.
+    Ending {
+        index: usize,
+        commits: bool,
+        is_clean: bool,
+    },
+    Gone,
+}
+
+#[derive(Clone, Debug)]
+enum Write {
+    Records(TopicPartition, Batch),
+    Offset(u32),
+}
+
+/// All transactional producers, and the requests for them that are in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Transactors {
+    /// Where they write; empty in a run without transactions.
+    partitions: Vec<TopicPartition>,
+    lives: u64,
+    list: BTreeMap<u64, Transactor>,
+    /// The highest epoch that each id was given.
+    epochs: [u16; NAMES],
+    /// By ticket, with whether the response gets lost.
+    purposes: BTreeMap<u64, (Purpose, bool)>,
+    writers: BTreeMap<u64, Writer>,
+    /// Whether requests are lost, repeated and delayed, and producers give up.
+    is_fallible: bool,
+    /// Whether the last read of each id's group found no pending offsets.
+    is_settled: [bool; NAMES],
+    pub(crate) checks: TransactionChecks,
+}
+
+fn id_of(name: usize) -> GroupId {
+    GroupId::try_from(format!("writer-{name}")).expect("a valid name")
+}
+
+fn group_of(name: usize) -> GroupId {
+    GroupId::try_from(format!("inputs-{name}")).expect("a valid name")
+}
+
+impl Transactors {
+    /// Returns whether the run has transactions.
+    pub(crate) fn are_active(&self) -> bool {
+        !self.partitions.is_empty()
+    }
+
+    pub(crate) fn writes_to(&self, partition: TopicPartition) -> bool {
+        self.partitions.contains(&partition)
+    }
+
+    /// Returns whether a producer is about to commit, or waits for the response to that.
+    pub(crate) fn is_committing(&self) -> bool {
+        self.list.values().any(|it| matches!(it.stage, Stage::Ending { commits: true, .. }))
+    }
+
+    /// Ends all producers. Their requests may still arrive.
+    pub(crate) fn kill_all(&mut self) {
+        self.list.values_mut().for_each(|transactor| transactor.stage = Stage::Gone);
+    }
+
+    fn running(&self) -> impl Iterator<Item = (&u64, &Transactor)> {
+        self.list.iter().filter(|(_, transactor)| !matches!(transactor.stage, Stage::Gone))
+    }
+
+    fn advance(&mut self, life: u64, stage: Stage) {
+        let transactor = self.list.get_mut(&life).expect("producers stay listed");
+        if !matches!(transactor.stage, Stage::Gone) {
+            (transactor.stage, transactor.rests_until) = (stage, 0);
+            transactor.step += 1;
+        }
+    }
+
+    /// Returns the producer, if it still waits for the response to this step.
+    fn waiting(&mut self, life: u64, step: u64) -> Option<&mut Transactor> {
+        self.list.get_mut(&life).filter(|transactor| transactor.step == step)
+    }
+}
+
+impl World {
+    /// Lets transactional producers write to both partitions of a topic whenever clients are at work.
+    pub(crate) fn begin_transactions(&mut self, topic: TopicId) {
+        self.transactors.partitions = (0..2).map(|partition| TopicPartition { topic, partition }).collect();
+        self.transactors.is_fallible = true;
+    }
+
+    /// Every producer that is not waiting sends its next request, and perhaps another one starts.
+    pub(crate) fn transactors_act(&mut self) {
+        for name in 0..NAMES {
+            let count = self.transactors.running().filter(|(_, it)| it.name == name).count();
+            if count == 0 || (count < PRODUCERS_MAX && self.misbehaves(15)) {
+                self.start_transactor(name);
+            }
+        }
+        let due = self.transactors.running().filter(|(_, it)| it.rests_until <= self.now);
+        for life in due.map(|(life, _)| *life).collect::<Vec<_>>() {
+            if self.misbehaves(5) {
+                self.transactors.list.entry(life).and_modify(|it| it.stage = Stage::Gone);
+                continue;
+            }
+            let rest_ms = if self.misbehaves(15) {
+                self.rng.between((200, TIMEOUT_MS.1))
+            } else {
+                self.transactor_sends(life);
+                RETRY_MS
+            };
+            self.transactors.list.entry(life).and_modify(|it| it.rests_until = self.now + rest_ms);
+        }
+    }
+
+    fn misbehaves(&mut self, per_mille: u64) -> bool {
+        self.transactors.is_fallible && self.rng.chance(per_mille)
+    }
+
+    fn start_transactor(&mut self, name: usize) {
+        let (raises_epoch, sequences) = (self.rng.chance(500), BTreeMap::new());
+        let transactor = Transactor {
+            name,
+            raises_epoch,
+            producer: None,
+            sequences,
+            stage: Stage::Init,
+            step: 0,
+            rests_until: 0,
+        };
+        self.transactors.lives += 1;
+        self.transactors.list.insert(self.transactors.lives, transactor);
+    }
+
+    fn transactor_sends(&mut self, life: u64) {
+        let Transactor { name, raises_epoch, producer, step, ref stage, .. } = self.transactors.list[&life];
+        let (stage, purpose) = (stage.clone(), Purpose::Step { life, step });
+        let operation = match (stage, producer) {
+            (Stage::Gone, _) => return,
+            (Stage::Init, current) | (_, current @ None) => Operation::Init {
+                timeout_ms: self.rng.between(TIMEOUT_MS),
+                current,
+                random_id: self.rng.bits() >> 1,
+            },
+            (Stage::Ready, Some(producer)) => {
+                self.plan_transaction(life, producer);
+                return self.transactor_sends(life);
+            }
+            (Stage::Writing { index, .. }, _) if self.misbehaves(15) => {
+                self.transactors.advance(life, Stage::Ending { index, commits: false, is_clean: false });
+                return self.transactor_sends(life);
+            }
+            (Stage::Writing { index, mut writes, is_added }, Some(producer)) => {
+                let write = writes.pop().expect("it ends after its last write");
+                let participants = match &write {
+                    Write::Records(partition, _) => Participants::of_partitions([*partition]),
+                    Write::Offset(_) => Participants::of_group(group_of(name)),
+                };
+                if is_added {
+                    let check = if raises_epoch { Operation::Add } else { Operation::Verify };
+                    return self.send_write(life, step, index, write, check(producer, participants));
+                }
+                Operation::Add(producer, participants)
+            }
+            (Stage::Ending { index, commits, .. }, Some(producer)) => {
+                let transaction = &mut self.transactors.checks.all[index];
+                if transaction.asked.replace(commits).is_none() {
+                    transaction.is_fenced = producer.epoch < self.transactors.epochs[name];
+                }
+                Operation::End { producer, commits, raises_epoch }
+            }
+        };
+        self.send_to_groups(purpose, GroupRequest::Transaction { id: id_of(name), operation });
+    }
+
+    fn plan_transaction(&mut self, life: u64, producer: ProducerEpoch) {
+        let (mut writes, mut values) = (Vec::new(), Vec::new());
+        let transactor = self.transactors.list.get_mut(&life).expect("it acts");
+        for _ in 0..self.rng.between((1, 3)) {
+            let partition = self.rng.pick(&self.transactors.partitions).expect("transactions have begun");
+            let (sequence, value) =
+                (transactor.sequences.entry(partition).or_default(), self.clients.ticket());
+            writes.insert(0, Write::Records(partition, batch_of(producer, *sequence, value)));
+            values.push(value.0);
+            *sequence += 2;
+        }
+        let offset_of = u32::try_from(self.rng.below(OFFSETS)).ok().filter(|_| self.rng.chance(700));
+        let place = if self.rng.chance(500) { 0 } else { writes.len() };
+        writes.splice(place..place, offset_of.map(Write::Offset));
+        let (name, is_added) = (transactor.name, transactor.raises_epoch);
+        let transaction =
+            Transaction { name, producer, values, offset_of, asked: None, is_fenced: false, result: None };
+        let index = self.transactors.checks.begin(transaction);
+        self.transactors.advance(life, Stage::Writing { index, writes, is_added });
+    }
+
+    /// Does what a broker does with Produce and TxnOffsetCommit: it asks the coordinator unless the transaction is open here.
+    fn send_write(&mut self, life: u64, step: u64, index: usize, write: Write, operation: Operation) {
+        let Transaction { name, producer, .. } = self.transactors.checks.all[index];
+        if let Write::Records(partition, batch) = &write {
+            let view = self.believed_leader(*partition).and_then(|leader| self.view(leader, *partition));
+            if view.is_some_and(|view| view.role == Role::Leader && view.has_open(producer)) {
+                return self.send_to_leader(Purpose::Written { life, step }, *partition, batch.clone(), None);
+            }
+        }
+        let purpose = Purpose::Verified { life, step, index, write };
+        self.send_to_groups(purpose, GroupRequest::Transaction { id: id_of(name), operation });
+    }
+
+    /// Passes on a write that the coordinator has verified, whether or not its producer still waits for it.
+    fn send_verified(&mut self, purpose: Purpose, index: usize, write: Write, number: TransactionNumber) {
+        let Transaction { name, producer, .. } = self.transactors.checks.all[index];
+        match write {
+            Write::Records(partition, batch) => {
+                self.send_to_leader(purpose, partition, batch.verified(number), Some(number))
+            }
+            Write::Offset(partition) => {
+                let request = GroupRequest::Commit {
+                    reader: Reader::Group(group_of(name)),
+                    consumer: None,
+                    topic: self.transactors.partitions[0].topic,
+                    partition,
+                    offset: i64::try_from(index).expect("few transactions"),
+                    member_epoch: None,
+                    again: false,
+                    instance: None,
+                    annotation: Some(Annotation::default()),
+                    transaction: Some(InTransaction { producer_id: producer.id, number }),
+                };
+                self.send_to_groups(purpose, request);
+            }
+        }
+    }
+
+    /// Takes a coordinator's response, which may be to somebody else.
+    pub(crate) fn transactor_answered(
+        &mut self,
+        ticket: Ticket,
+        result: &Result<GroupReply, GroupError>,
+    ) -> Checked {
+        let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else { return Ok(()) };
+        let outcome = match result {
+            Ok(GroupReply::Transaction { outcome }) => Some(outcome),
+            _ => None,
+        };
+        match (purpose, result) {
+            (Purpose::Described { name, known }, _) => return self.offsets_read(name, &known, result),
+            (Purpose::Marker { writer, place }, Ok(_)) => self.marker_written(writer, &place),
+            (Purpose::Written { life, step }, Ok(_)) => self.write_acknowledged(life, step),
+            (Purpose::Step { life, step }, Ok(_)) => return self.step_acknowledged(life, step, outcome),
+            (Purpose::Verified { life, step, index, write }, Ok(_)) => {
+                if let (Some(Outcome::Member(number)), false) = (outcome, self.is_overtaken(life, step)) {
+                    self.send_verified(Purpose::Written { life, step }, index, write, *number);
+                }
+            }
+            (
+                Purpose::Step { life, step }
+                | Purpose::Written { life, step }
+                | Purpose::Verified { life, step, .. },
+                Err(GroupError::Transaction { cause }),
+            ) if *cause != TransactionError::Concurrent => self.step_refused(life, step),
+            (_, Err(_)) => {}
+        }
+        Ok(())
+    }
+
+    /// Takes a leader's response, which may be to somebody else.
+    pub(crate) fn transactor_appended(&mut self, ticket: Ticket, error: Option<&AppendError>) {
+        let Some((purpose, false)) = self.transactors.purposes.remove(&ticket.0) else { return };
+        match (purpose, error) {
+            // Only a later transaction can have a higher epoch.
+            (Purpose::Marker { writer, place }, None | Some(AppendError::ProducerFenced { .. })) => {
+                self.marker_written(writer, &place)
+            }
+            (Purpose::Written { life, step }, None) => self.write_acknowledged(life, step),
+            (
+                Purpose::Written { life, step },
+                Some(AppendError::NotInTransaction | AppendError::ProducerFenced { .. }),
+            ) => self.step_refused(life, step),
+            _ => {}
+        }
+    }
+
+    fn step_acknowledged(&mut self, life: u64, step: u64, outcome: Option<&Outcome>) -> Checked {
+        let all = &mut self.transactors;
+        let transactor = all.list.get_mut(&life).expect("producers stay listed");
+        if let Some(Outcome::Producer(given)) = outcome {
+            all.epochs[transactor.name] = given.epoch.max(all.epochs[transactor.name]);
+            if transactor.step == step && transactor.producer.replace(*given) != Some(*given) {
+                transactor.sequences.clear();
+            }
+        }
+        let next = match transactor.stage.clone() {
+            _ if transactor.step != step => return Ok(()),
+            Stage::Writing { index, writes, .. } => Stage::Writing { index, writes, is_added: true },
+            Stage::Ending { index, commits, is_clean } => {
+                all.checks.ended(index, commits, "the response".to_owned())?;
+                if is_clean || transactor.raises_epoch { Stage::Ready } else { Stage::Init }
+            }
+            Stage::Init | Stage::Ready | Stage::Gone => Stage::Ready,
+        };
+        all.advance(life, next);
+        Ok(())
+    }
+
+    fn write_acknowledged(&mut self, life: u64, step: u64) {
+        let aborts = self.misbehaves(200);
+        let Some(transactor) = self.transactors.waiting(life, step) else { return };
+        let Stage::Writing { index, mut writes, .. } = transactor.stage.clone() else { return };
+        writes.pop();
+        let next = match writes.is_empty() {
+            true => Stage::Ending { index, commits: !aborts, is_clean: true },
+            false => Stage::Writing { index, writes, is_added: transactor.raises_epoch },
+        };
+        self.transactors.advance(life, next);
+    }
+
+    /// A producer tries to abort, then to get a new epoch, and then gives up.
+    fn step_refused(&mut self, life: u64, step: u64) {
+        let next = match self.transactors.waiting(life, step).map(|transactor| &transactor.stage) {
+            None => return,
+            Some(&Stage::Writing { index, .. }) => Stage::Ending { index, commits: false, is_clean: false },
+            Some(Stage::Ending { .. }) => Stage::Init,
+            Some(Stage::Init | Stage::Ready | Stage::Gone) => Stage::Gone,
+        };
+        self.transactors.advance(life, next);
+    }
+
+    /// Version 1 cannot tell a producer's transactions apart, so a request that reaches the coordinator during the next one
+    /// would join or end that. Such requests are dropped. Those that the coordinator has verified may be delayed at will.
+    fn is_overtaken(&self, life: u64, step: u64) -> bool {
+        let transactor = &self.transactors.list[&life];
+        !transactor.raises_epoch && transactor.step != step
+    }
+}
+
+/// Returns a batch of two records.
+fn batch_of(producer: ProducerEpoch, sequence: i32, value: Ticket) -> Batch {
+    let producer = Producer { id: producer.id.cast_signed(), epoch: producer.epoch.cast_signed(), sequence };
+    let record = Record::of(Clients::value(value, 0));
+    let sent = encode_in_transaction(&[record.clone(), record], producer);
+    Batch::of_kafka_in_transaction(&sent).expect("a valid batch").0
+}
