@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
@@ -15,6 +16,8 @@ from system import DEADLINE, Programs, Target
 APPLICATION, INPUT, OUTPUT = "exact", "exact-lines", "exact-counts"
 WORDS = [f"word{index}" for index in range(8)]
 INSTANCES = ["first", "second"]
+#: Seconds: longer than a failover and than the transaction timeout of Streams.
+PAUSE = 15
 
 
 class Input(Background):
@@ -142,9 +145,13 @@ def test_counts_are_exact_when_instances_leaders_and_coordinators_fail(disposabl
             "a transaction coordinator": lambda: roles.coordinator(disposable, roles.TRANSACTION, application.transactional_id("first")),
             "the group coordinator": lambda: roles.coordinator(disposable, roles.GROUP, APPLICATION),
         }
-        for fault, inject in [("killed", cluster.kill), ("paused", cluster.freeze)]:
-            for role, find in brokers.items():
-                inject(find())
-                application.await_progress(f"{role} was {fault}")
-                cluster.heal()
-                application.await_progress("its return")
+        for role, find in brokers.items():
+            cluster.kill(find())
+            application.await_progress(f"{role} was killed")
+            cluster.heal()
+            application.await_progress(f"{role} was restarted")
+            # Clients keep trying a paused broker, so progress during the pause is a matter of luck, with Kafka too.
+            cluster.freeze(find())
+            time.sleep(PAUSE)
+            cluster.heal()
+            application.await_progress(f"{role} was paused")

@@ -29,6 +29,7 @@ def configuration(source: Target, target: Target) -> str:
     text = text.replace("kafka:9092", source.brokers).replace("pubsub:9092", target.brokers)
     # The source has one broker. Settings are synced only for topics that a refresh has found in the target.
     more = {"offset-syncs.topic.replication.factor": 1, "sync.topic.configs.interval.seconds": 5, "refresh.topics.interval.seconds": 5}
+    more["pubsub.producer.max.request.size"] = 3_000_000
     return text + "".join(f"{name} = {value}\n" for name, value in more.items())
 
 
@@ -43,10 +44,10 @@ def setting(cluster: Target, topic: str, name: str) -> str:
 
 def test_records_settings_and_group_offsets_are_copied(source: Target, target: Target, programs: Programs) -> None:
     source.create("orders", 2, {"retention.ms": "86400000", "segment.bytes": "52428800"})
-    source.create("customers", 1, {"cleanup.policy": "compact"})
+    source.create("customers", 1, {"cleanup.policy": "compact", "max.message.bytes": "3000000"})
     orders = [{"key": f"k{n}", "value": f"order {n}", "partition": n % 2, "headers": [("n", b"\xff")]} for n in range(200)]
     source.send("orders", orders)
-    source.send("customers", [{"key": "ada", "value": b"\x00\x01"}, {"key": "bob", "value": None}])
+    source.send("customers", [{"key": "ada", "value": b"\x00\x01"}, {"key": "bob", "value": None}, {"key": "eve", "value": "x" * 2_000_000}])
     # The offsets of the copies then differ from the originals, and have to be translated.
     for deleted in source.admin.delete_records([TopicPartition("orders", index, 30) for index in range(2)]).values():
         deleted.result()

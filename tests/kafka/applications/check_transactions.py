@@ -10,7 +10,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 
 import pytest
 import roles
@@ -62,7 +62,7 @@ class Run:
                 thread.check()
             if time.monotonic() > end:
                 return False
-            time.sleep(0.25)
+            time.sleep(0.5)
         return True
 
     def _await_commits(self, workloads: list[Workload], count: int) -> None:
@@ -126,14 +126,20 @@ class Run:
         self.history.stored = {message.value().decode() for message in self.target.read(TOPIC, "read_uncommitted")}
 
     def _is_stable(self) -> bool:
+        # An older client may keep asking a former leader.
+        admin = Target(self.target.cluster).admin
+
         def end(index: int, level: IsolationLevel) -> int:
-            found = self.target.admin.list_offsets({TopicPartition(TOPIC, index): OffsetSpec.latest()}, isolation_level=level)
+            found = admin.list_offsets({TopicPartition(TOPIC, index): OffsetSpec.latest()}, isolation_level=level)
             return next(iter(found.values())).result().offset
 
-        with suppress(KafkaException):
+        try:
             levels = [IsolationLevel.READ_COMMITTED, IsolationLevel.READ_UNCOMMITTED]
             self.history.ends = {index: (end(index, levels[0]), end(index, levels[1])) for index in range(PARTITIONS)}
-        return bool(self.history.ends) and all(stable == end for stable, end in self.history.ends.values())
+        except KafkaException as error:
+            print(f"the end offsets are not available: {error}")
+            return False
+        return all(stable == end for stable, end in self.history.ends.values())
 
     def report(self) -> None:
         for workload in self.workloads:

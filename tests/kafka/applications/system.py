@@ -72,7 +72,7 @@ class Target:
 
     def send(self, topic: str, records: list[dict[str, Any]]) -> None:
         errors = []
-        producer = self.producer()
+        producer = self.producer(**{"message.max.bytes": 10_000_000})
         for record in records:
             producer.produce(topic, **record, on_delivery=lambda error, _: errors.append(error))
         producer.flush(DEADLINE)

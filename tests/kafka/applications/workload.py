@@ -26,7 +26,7 @@ TOPIC, PARTITIONS = "history", 4
 CONSUMED = [0, 1]
 TRANSACTION_TIMEOUT = 10
 #: Seconds after which a producer is restarted. librdkafka can block beyond its own timeouts, also with Kafka.
-COMMAND_TIMEOUT = 45
+COMMAND_TIMEOUT = 30
 #: Seconds, on average, between two faults of one producer.
 FAULT_INTERVAL = 25
 FAULTS = ["kill", "pause", "replace"]
