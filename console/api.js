@@ -1,4 +1,4 @@
-// The way to the cluster. Any broker answers anything, so once one is silent another is asked.
+// Requests, with failover to other brokers.
 
 import { signIn } from './session.js';
 

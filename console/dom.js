@@ -22,7 +22,7 @@ export function h(tag, ...parts) {
 /** Puts children in the place of those that are there. @type {(element: Element, ...children: Child[]) => void} */
 export const put = (element, ...children) => element.replaceChildren(...h('p', ...children).childNodes);
 
-/** Sets a text, and touches nothing if it is there: what is selected stays so. @param {Node} node @param {string} text */
+/** Skips unchanged text, to keep the selection. @param {Node} node @param {string} text */
 export function say(node, text) {
   if (node.textContent !== text) node.textContent = text;
 }
@@ -33,7 +33,7 @@ export const button = (text, properties) => h('button', { type: 'button', ...pro
 /** Heads a view. @type {(text: string, action?: Child) => HTMLElement} */
 export const title = (text, action) => h('div.title', h('h1', { tabindex: -1 }, text), action);
 
-/** Says that there is nothing, and which command makes something. @param {string} text @param {string} [command] */
+/** An empty state, with a command to try. @param {string} text @param {string} [command] */
 export const empty = (text, command) => h('p.empty', text, command && h('code', command));
 
 /** Draws numbers as a line, the highest at the top. @param {number[]} numbers @param {string} label */

@@ -1,14 +1,13 @@
-// One group: who reads what, how far, and what keeps it.
+// One group's members and offsets.
 
 import { change, every, get, segment } from './api.js';
 import { button, empty, h, put, say, title } from './dom.js';
 import { dialog, form, input, labelled } from './form.js';
 import { count, counted, duration } from './format.js';
-import { lagOf } from './groups.js';
+import { lagOf, REBALANCING } from './groups.js';
 import { history } from './lag.js';
 import { table } from './table.js';
 
-/** Who finished nothing for so long while records wait is stuck. */
 const STUCK_MS = 30_000;
 
 /** @type {View} */
@@ -18,16 +17,16 @@ export function group(main, signal, [name]) {
   const positions = table('Offsets', ['Topic', '#Partition', '#Next', '#End', '#Lag', 'Consumer', 'State']);
   const members = table('Members', ['Consumer', 'Partitions']);
   const work = table('Work', ['Topic', '#In flight', '#Awaiting retry', '#Dead-lettering', '#Idle workers', 'Dead-letter topic']);
-  /** When each position moved last. @type {Record<string, { to: number, at: number }>} */
+  /** When each offset last moved. @type {Record<string, { to: number, at: number }>} */
   const moved = {};
 
-  /** @param {Position} position */
-  function state({ topic, partition, committed, lag, consumer_id: reader, stuck }) {
+  /** @param {Position} position @param {Assignment} [how] */
+  function state({ topic, partition, committed, lag, consumer_id: reader, stuck }, how) {
     const last = (moved[`${topic}/${partition}`] ??= { to: committed, at: Date.now() });
     if (last.to !== committed) Object.assign(last, { to: committed, at: Date.now() });
     const quiet = Date.now() - last.at;
     if (lag === null) return { text: 'leader unreachable', kind: 'bad' };
-    if (stuck) return { text: 'stuck: no consumer', kind: 'bad' };
+    if (stuck) return how?.rebalancing ? REBALANCING : { text: 'stuck: no consumer', kind: 'bad' };
     if (lag && quiet > STUCK_MS) return { text: `stuck: no progress by ${reader ?? 'workers'} for ${duration(quiet)}`, kind: 'bad' };
     return lag ? { text: 'behind', kind: 'warn' } : { text: 'up to date', kind: 'good' };
   }
@@ -39,14 +38,15 @@ export function group(main, signal, [name]) {
       if (error.status === 403 || error.status === 404) put(body, empty(error.message));
       throw error;
     });
-    const lag = lagOf(seen);
-    say(about, `${counted(seen.members.length, 'member')} · lag ${count(lag)}`);
+    const [lag, how] = [lagOf(seen), seen.assignment];
+    const kind = how?.client_side ? ` · client-side assignment (${how.protocol_type}/${how.assignor})` : how?.consumer_protocol ? ' · consumer protocol (KIP-848)' : '';
+    say(about, `${counted(seen.members.length, 'member')} · lag ${count(lag)}${kind}`);
     put(trend, history(name, lag));
-    positions.fill(seen.partitions.map((at) => [{ text: at.topic, href: `#/topics/${at.topic}` }, at.partition, at.next_offset, at.high_watermark, at.lag, at.consumer_id ?? 'none', state(at)]));
+    positions.fill(seen.partitions.map((at) => [{ text: at.topic, href: `#/topics/${at.topic}` }, at.partition, at.next_offset, at.high_watermark, at.lag, at.consumer_id ?? 'none', state(at, how)]));
     members.fill(
       seen.members.map(({ consumer_id: consumer, assigned }) => {
         const reads = assigned.slice(0, 8).map(({ topic, partition }) => `${topic}/${partition}`);
-        return [consumer, reads.join(', ') + (assigned.length > 8 ? ' …' : '') || 'none (standby)'];
+        return [consumer, reads.join(', ') + (assigned.length > 8 ? ' …' : '') || (how?.client_side ? '' : 'none (standby)')];
       }),
     );
     work.fill((seen.work ?? []).map((on) => [on.topic, on.out, on.retries, on.dying, on.waiting_workers, on.dead_letter_error ? { text: on.dead_letter_error, kind: 'bad' } : { text: on.dead_letter_topic, href: `#/topics/${on.dead_letter_topic}` }]));
@@ -55,7 +55,7 @@ export function group(main, signal, [name]) {
   });
 }
 
-/** Has a group begin somewhere else, once it was shown what that means. @param {string} name @param {string} path */
+/** Previews a reset first. @param {string} name @param {string} path */
 function resetter(name, path) {
   const preview = table('Changes', ['Topic', '#Partition', '#Current', '#New', 'Effect']);
   /** @type {object} */

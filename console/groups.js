@@ -1,14 +1,15 @@
-// The groups: who is behind comes first.
+// The groups, highest lag first.
 
 import { get, segment } from './api.js';
 import { empty } from './dom.js';
 import { behind, history } from './lag.js';
 import { list } from './list.js';
 
-/** Groups of a page: each of them is asked for. */
+/** Each costs a request. */
 const PAGE = 20;
+export const REBALANCING = { text: 'rebalancing', kind: 'warn' };
 
-/** Returns a group's total lag. @param {Group} group */
+/** @param {Group} group */
 export const lagOf = ({ partitions }) => partitions.reduce((sum, { lag }) => sum + (lag ?? NaN), 0);
 
 /** @param {Group} group */
@@ -16,7 +17,7 @@ function row(group) {
   const { group_id: name, members, partitions } = group;
   const [lag, stuck] = [lagOf(group), partitions.find((position) => position.stuck)];
   const idle = members.length ? { text: 'up to date', kind: 'good' } : { text: 'no members', kind: 'quiet' };
-  const state = stuck ? { text: `no consumer for ${stuck.topic}/${stuck.partition}`, kind: 'bad' } : lag !== 0 ? { text: 'behind', kind: 'warn' } : idle;
+  const state = group.assignment?.rebalancing ? REBALANCING : stuck ? { text: `no consumer for ${stuck.topic}/${stuck.partition}`, kind: 'bad' } : lag !== 0 ? { text: 'behind', kind: 'warn' } : idle;
   return [{ text: name, href: `#/groups/${encodeURIComponent(name)}` }, members.length, lag, history(name, lag), state];
 }
 

@@ -1,15 +1,15 @@
-// How far groups were behind while the page was open, up to a quarter of an hour.
+// Up to 15 minutes of lag history.
 
 import { h, line } from './dom.js';
 import { count, duration } from './format.js';
 
-/** Brokers look at lag every ten seconds, and name so many groups each. */
+/** Each broker reports 50 groups every 10 s. */
 const [STEP_MS, STEPS_MAX, NAMED_MAX] = [10_000, 90, 50];
 
 /** `rest` is how far others are behind, if that is known. @type {{ at: number, lags: Map<string, number>, rest: number }[]} */
 const past = [];
 
-/** Keeps which groups brokers found behind. @param {Load['lags']} found */
+/** @param {Load['lags']} found */
 export function note(found) {
   if (Date.now() - (past.at(-1)?.at ?? 0) < STEP_MS) return;
   const lags = new Map();
@@ -18,10 +18,10 @@ export function note(found) {
   past.splice(0, past.length - STEPS_MAX);
 }
 
-/** Returns the groups that were behind when brokers looked last, the furthest first. */
+/** Returns lagging groups, highest lag first. */
 export const behind = () => [...(past.at(-1)?.lags ?? [])].sort(([, one], [, other]) => other - one).map(([group]) => group);
 
-/** Draws how a group's lag went; null until there is something to see. @param {string} group @param {number} now */
+/** Draws a group's lag, from two samples on. @param {string} group @param {number} now */
 export function history(group, now) {
   past.at(-1)?.lags.set(group, now);
   const lags = past.map(({ lags, rest }) => lags.get(group) ?? rest).filter((lag) => lag >= 0);

@@ -1,4 +1,4 @@
-// Tables that are filled again and again: what did not change stays, with its selection and the focus.
+// Tables that update in place, to keep selection and focus.
 
 import { button, h, put, say } from './dom.js';
 import { count } from './format.js';

@@ -136,7 +136,8 @@ type Moved = { topic: string; partition: number; before: number; next_offset: nu
 /** How a group takes single records of a topic. */
 type Work = { topic: string; waiting_workers: number; out: number; retries: number; dying: number; dead_letter_topic: string; dead_letter_error?: string };
 
-type Group = { group_id: string; members: Member[]; partitions: Position[]; work?: Work[] };
+type Assignment = { protocol_type: string; assignor: string; client_side: boolean; consumer_protocol: boolean; rebalancing: boolean };
+type Group = { group_id: string; members: Member[]; partitions: Position[]; work?: Work[]; assignment?: Assignment };
 
 /** A record as the text that a broker sent, and what its line shows once it was shown. */
 type Read = { partition: number; offset: number; at: number; text: string; cells?: string[] };

@@ -35,7 +35,8 @@ export CHROMIUM
 
 mkdir -p "$place"
 printf '{"private": true, "type": "module"}\n' >"$place/package.json"
-npm install --silent --no-audit --no-fund --no-package-lock --prefix "$place" 'playwright-core@>=1.50' 'typescript@>=5.4'
+npm install --silent --no-audit --no-fund --no-package-lock --prefix "$place" 'playwright-core@>=1.50' 'typescript@>=5.4' \
+    @platformatic/kafka@1.35.0
 "$place/node_modules/.bin/tsc" -p "$root/console"
 
 export PUBSUB_ROOT=$root

@@ -10,7 +10,7 @@ use clap::Subcommand;
 use pubsub_client::admin::Admin;
 use pubsub_client::transport::CallError;
 use pubsub_core::ids::{GroupId, InvalidName};
-use pubsub_core::wire::admin::{GroupList, GroupStatus};
+use pubsub_core::wire::admin::{GroupAssignment, GroupList, GroupStatus};
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 
@@ -139,5 +139,17 @@ fn describe(group: &GroupStatus) -> String {
     }
     let members = if group.members.is_empty() { "no members".to_owned() } else { members.to_string() };
     let work: String = group.work.iter().map(|work| format!("\n\n{}", set::shown(work))).collect();
-    format!("group {}, epoch {}\n\n{members}\n\n{places}{work}", group.group_id, group.epoch)
+    let notes = group.assignment.as_ref().map(notes).unwrap_or_default();
+    format!("group {}, epoch {}{notes}\n\n{members}\n\n{places}{work}", group.group_id, group.epoch)
+}
+
+/// Says what differs from a stable group that the broker assigns for in the usual way.
+fn notes(assignment: &GroupAssignment) -> String {
+    let GroupAssignment { protocol_type, assignor, .. } = assignment;
+    let notes = [
+        (assignment.client_side, format!(", client-side assignment ({protocol_type}/{assignor})")),
+        (assignment.consumer_protocol, ", consumer protocol (KIP-848)".to_owned()),
+        (assignment.rebalancing, ", rebalancing".to_owned()),
+    ];
+    notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
 }

@@ -1,12 +1,14 @@
 // The console in a real browser, served by real brokers, with the means to break them.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { after, afterEach, before, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
+import { Consumer } from '@platformatic/kafka';
 import { chromium } from 'playwright-core';
 
-const { Cluster, eventually } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
+const { Cluster, eventually, freePort, program } = await import(pathToFileURL(`${process.env.PUBSUB_ROOT}/clients/javascript/tests/cluster.js`).href);
 
 /** Without them the browser asks its maker's hosts for news. */
 const QUIET = ['--disable-quic', '--no-first-run', '--disable-background-networking', '--disable-component-update', '--disable-sync'];
@@ -282,5 +284,60 @@ test('a team sees its own topics and groups, and which views need an administrat
   } finally {
     await cluster.close();
     cluster = open;
+  }
+});
+
+test('Kafka groups with client-side assignment and with the consumer protocol appear here, in the CLI and in the lag metric', async () => {
+  const [usual, port, consumers] = [cluster, await freePort(), []];
+  cluster = await Cluster.start(1, { PUBSUB_KAFKA_PORT: String(port) });
+  const describe = (group) => execFileSync(program(), ['group', 'describe', group], { env: { PUBSUB_BROKERS: cluster.url(1) }, encoding: 'utf8' });
+  function consumer(groupId, options) {
+    // Member ids are as long as those of Kafka Streams.
+    consumers.push(new Consumer({ clientId: 'x'.repeat(80), groupId, bootstrapBrokers: [`127.0.0.1:${port}`], ...options }));
+    consumers.at(-1).topics.track('lines');
+    return consumers.at(-1);
+  }
+  // Without heartbeats, a member does not learn of a rebalance, which therefore lasts until the test ends it.
+  const custom = { protocols: [{ name: 'custom', version: 1 }], heartbeatInterval: 290_000, sessionTimeout: 300_000, rebalanceTimeout: 600_000 };
+  try {
+    await topic('lines');
+    await send(1, 'topics/lines/publish', { records: Array.from({ length: 1_000 }, (_, value) => ({ value })) });
+    for (const [group, options, kind] of [
+      ['own', custom, 'client-side assignment (consumer/custom)'],
+      ['modern', { groupProtocol: 'consumer' }, 'consumer protocol (KIP-848)'],
+    ]) {
+      const member = consumer(group, options);
+      await member.consume({ topics: ['lines'], autocommit: false });
+      await eventually('the member has its partition', () => member.assignments?.length);
+      await member.commit({ offsets: [{ topic: 'lines', partition: 0, offset: 300n, leaderEpoch: -1 }] });
+
+      const page = await open(1, 'groups');
+      await page.getByRole('row', { name: `${group} 1 700` }).getByRole('link').click();
+      await page.getByText(`1 member · lag 700 · ${kind}`).waitFor();
+      await page.getByRole('row', { name: `lines 0 300 1,000 700 ${member.memberId}` }).waitFor();
+      await page.getByRole('row', { name: `${member.memberId} lines/0` }).waitFor();
+      const lines = await page.locator('td.number span').evaluateAll((all) => all.map((span) => span.getClientRects().length));
+      assert.deepEqual(lines, [1, 1, 1, 1], 'a long member id does not make numbers wrap');
+
+      const described = describe(group).replace(/ +/g, ' ');
+      assert.ok(described.includes(`, ${kind}\n`) && described.includes(`lines 0 299 300 1000 700 ${member.memberId}`), described);
+      const series = `pubsub_group_lag{group="${group}",topic="lines"} 700\n`;
+      await eventually(series, async () => (await (await fetch(`${cluster.url(1)}/metrics`)).text()).includes(series));
+    }
+
+    const joined = consumer('own', custom).joinGroup({});
+    const page = await open(1, 'groups/own');
+    await page.getByRole('cell', { name: 'rebalancing' }).waitFor();
+    assert.doesNotMatch(await page.locator('main').innerText(), /stuck|standby/);
+    assert.match(describe('own'), /, rebalancing\n/);
+    await consumers[0].close(true);
+    await joined;
+    await page.getByRole('cell', { name: 'behind' }).waitFor();
+  } finally {
+    await Promise.all(browser.contexts().map((context) => context.close()));
+    await Promise.allSettled(consumers.map((consumer) => consumer.close(true)));
+    await cluster.close();
+    asked = asked.filter((url) => !url.startsWith(cluster.url(1)));
+    cluster = usual;
   }
 });

@@ -123,8 +123,7 @@ pub(crate) async fn commit(
         member_epoch: request.member_epoch,
         again: false,
         instance,
-        annotation: None,
-    };
+        annotation: None, transaction: None };
     let GroupReply::Committed { offset: committed } = service.group(commit, patience()).await? else {
         return Err(unexpected_reply());
     };
@@ -244,7 +243,9 @@ pub(crate) async fn describe(service: &Service, cx: &Context, group: GroupId) ->
         .iter()
         .filter_map(|working_on| work_status(service, &image, &group, working_on))
         .collect();
-    Ok(GroupStatus::new(group.into(), description.epoch, members, partitions.collect(), work))
+    let mut status = GroupStatus::new(group.into(), description.epoch, members, partitions.collect(), work);
+    status.assignment = description.summary.map(Into::into);
+    Ok(status)
 }
 
 /// Deletes an inactive group and its committed offsets.

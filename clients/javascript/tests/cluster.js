@@ -31,7 +31,7 @@ export function program() {
 const given = new Set();
 
 /** Returns a port that nobody listens on, never the same one twice. */
-async function freePort() {
+export async function freePort() {
   for (let tries = 0; tries < 1_000; tries += 1) {
     const port = PORT_FIRST + Math.floor(Math.random() * (PORT_LAST - PORT_FIRST));
     if (given.has(port)) continue;

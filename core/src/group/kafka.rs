@@ -250,6 +250,8 @@ pub struct Summary {
     pub state: State,
     /// Whether a member uses the consumer protocol.
     pub has_subscribers: bool,
+    /// Whether one of the members assigns, instead of the coordinator.
+    pub members_assign: bool,
 }
 
 /// What Kafka's tools show of a member besides its partitions.

@@ -367,7 +367,7 @@ impl Group {
 
     pub(in crate::group) fn summary(&self) -> Summary {
         let Header { kind, protocol, state, .. } = self.header.clone();
-        Summary { kind, protocol, state, has_subscribers: false }
+        Summary { kind, protocol, state, has_subscribers: false, members_assign: true }
     }
 
     pub(in crate::group) fn describe(&self, now: Mono, details: bool) -> Vec<GroupMember> {

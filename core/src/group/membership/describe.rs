@@ -35,6 +35,7 @@ impl Membership {
             protocol: protocol.unwrap_or(RANGE).to_owned(),
             state: if is_stable { State::Stable } else { State::Completing },
             has_subscribers: self.kafka.values().any(|member| member.subscriber.is_some()),
+            members_assign: false,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Bodies about consumer groups.
 
+use crate::group::kafka::{State, Summary};
 use crate::ids::Offset;
 use crate::wire::work::{GroupWork, WorkStatus};
 use serde::{Deserialize, Serialize};
@@ -55,6 +56,9 @@ pub struct GroupStatus {
     /// Topics that the group uses as work queues.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub work: Vec<WorkStatus>,
+    /// How its partitions are assigned; absent without members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assignment: Option<GroupAssignment>,
 }
 
 impl GroupStatus {
@@ -66,7 +70,36 @@ impl GroupStatus {
         partitions: Vec<GroupPartition>,
         work: Vec<WorkStatus>,
     ) -> Self {
-        Self { group_id, epoch, members, partitions, work }
+        Self { group_id, epoch, members, partitions, work, assignment: None }
+    }
+}
+
+/// How a group's partitions are assigned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct GroupAssignment {
+    /// `consumer`, or the type of a Kafka group that shares something other than partitions, such as `connect`.
+    pub protocol_type: String,
+    /// The assignor's name, such as `range` or `stream`.
+    pub assignor: String,
+    /// Whether one of the members assigns, instead of the broker.
+    pub client_side: bool,
+    /// Whether a member uses Kafka's consumer protocol (KIP-848).
+    pub consumer_protocol: bool,
+    /// Whether partitions are being reassigned, so that some may have no consumer for now.
+    pub rebalancing: bool,
+}
+
+impl From<Summary> for GroupAssignment {
+    fn from(summary: Summary) -> Self {
+        Self {
+            protocol_type: summary.kind,
+            assignor: summary.protocol,
+            client_side: summary.members_assign,
+            consumer_protocol: summary.has_subscribers,
+            rebalancing: summary.state != State::Stable,
+        }
     }
 }
 
