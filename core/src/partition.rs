@@ -143,7 +143,8 @@ pub struct ReplicaWrite {
     pub batches: Vec<Batch>,
     /// Producers of whom everything below an offset is no longer remembered.
     pub forgotten: Vec<(uuid::Uuid, Offset)>,
-    /// Batches of transactions are remembered ([`TransactionBatch::of`]) until they are truncated, deleted or named here.
+    /// Batches of transactions are remembered ([`TransactionBatch::of`]) until they are truncated, deleted or named here. The
+    /// high watermark must be stored with that: below an older one, a forgotten marker would pass for the last record.
     pub resolved: Vec<Offset>,
     /// Afterwards.
     pub leader_epoch: LeaderEpoch,

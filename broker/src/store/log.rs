@@ -95,7 +95,8 @@ impl SealedWrite {
         let essentials = |part: Part| (part.id, part.leader_epoch, part.log_start);
         // Without a batch, the head has no row for the producers that are forgotten.
         let forgets = self.rows.is_empty() && !write.forgotten.is_empty();
-        if before.map(essentials) != Some(essentials(draft.part)) || write.truncate_to.is_some() || forgets {
+        let removes = write.truncate_to.is_some() || forgets || !write.resolved.is_empty();
+        if before.map(essentials) != Some(essentials(draft.part)) || removes {
             draft.save(sql)?;
         }
         if forgets {

@@ -32,3 +32,17 @@ async fn rows_of_transactions_are_added_resolved_truncated_trimmed_and_reset_as_
         close(opened).await;
     }
 }
+
+#[tokio::test]
+async fn the_high_watermark_is_stored_with_the_rows_that_it_resolves() {
+    let dir = TempDir::new().unwrap();
+    let opened = open(config(dir.path())).unwrap();
+    write(&opened.store, vec![append(A, 0, vec![marker(0), batch(1, 1, 1)])]).await.unwrap();
+    let resolving = ReplicaWrite { resolved: vec![0], high_watermark: 2, ..bare(A, 0, 2) };
+    write(&opened.store, vec![resolving]).await.unwrap();
+    let crashed = copy_of(&opened.store).await;
+    let again = open(config(crashed.path())).unwrap();
+    assert_eq!((again.replicas[0].high_watermark, again.replicas[0].transactions.len()), (2, 0));
+    close(again).await;
+    close(opened).await;
+}

@@ -28,8 +28,9 @@ impl Standing {
 
     /// Returns the group's lag in a partition with these ends.
     pub fn lag(&self, ends: &PartitionEnds) -> u64 {
-        let finished = self.queue.map_or(0, |queue| queue.finished);
-        ends.lag(self.committed).min(ends.high_watermark.saturating_sub(finished))
+        let OpenRecords { finished, finished_end, .. } = self.queue.unwrap_or_default();
+        // A queue also finishes the markers and aborted records after the last job.
+        ends.lag(self.committed).min(ends.high_watermark.max(finished_end).saturating_sub(finished))
     }
 
     /// Returns the offset of the oldest unfinished job, if this is a work queue that has one.
@@ -134,6 +135,12 @@ mod tests {
             let (standing, ends) = (Standing { committed, queue }, ends(log_start, 100));
             assert_eq!((standing.lag(&ends), standing.oldest_job(&ends)), (lag, oldest_job), "{standing:?}");
         }
+    }
+
+    #[test]
+    fn markers_after_the_last_job_do_not_hide_an_unfinished_one() {
+        let queue = Some(OpenRecords { finished: 102, finished_end: 103, ..OpenRecords::default() });
+        assert_eq!(Standing { committed: 49, queue }.lag(&ends(0, 100)), 1);
     }
 
     #[test]
