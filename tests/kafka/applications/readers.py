@@ -93,7 +93,7 @@ class Reader(Background):
                 url = f"{next(urls)}/topics/{self._topic}/records"
                 for partition, position in positions.items():
                     try:
-                        response = http.get(url, params={"partition": partition, "from": position, "timeout_ms": 0, "max_records": 1_000})
+                        response = http.get(url, params={"partition": partition, "from": position, "wait_ms": 0, "max_records": 1_000})
                     except httpx.TransportError:
                         break
                     if response.status_code in (503, 504):
