@@ -212,8 +212,12 @@ const KNOWN: &[&str] = &[
     "GET /metadata",
     "GET /admin/isr",
     "GET /admin/topics",
+    "GET /admin/transactions",
     "POST /admin/topics:batch",
 ];
+/// These need an open transaction, which the authorization matrix provides.
+const ABORTS: &[&str] =
+    &["POST /admin/transactions/{transactional_id}/abort", "POST /admin/transactions/abort"];
 
 type Operation = (&'static str, &'static str, Option<Value>, Needed);
 
@@ -307,10 +311,7 @@ async fn every_operation_is_done_for_those_who_may_and_for_nobody_else() {
     let operations = [of_backups(), operations(), of_workers()].concat();
     for operation in described {
         let listed = operations.iter().any(|(name, ..)| *name == operation);
-        assert!(
-            listed || OPEN.contains(&&*operation) || KNOWN.contains(&&*operation),
-            "{operation} is in no list"
-        );
+        assert!(listed || [OPEN, KNOWN, ABORTS].concat().contains(&&*operation), "{operation} is in no list");
     }
     strangers_are_refused(&cluster, &operations).await;
     those_with_other_rights_are_refused(&cluster, &operations).await;

@@ -4,13 +4,12 @@ use super::super::{Begun, Conversation, deferred, topic_code};
 use super::{member, member_code, outcome};
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::members::Refused;
 use futures::future::join_all;
 use pubsub_core::group::GroupDescription;
 use pubsub_core::kafka::Code;
 use pubsub_core::kafka::codec::{Reader, Writer};
 use pubsub_core::kafka::groups::Places;
-use pubsub_core::kafka::groups::offsets::{self, Committed, Positions};
+use pubsub_core::kafka::groups::offsets::{self, Committed, Positions, Wanted};
 use std::collections::BTreeMap;
 
 /// Groups of one `OffsetFetch` request that are looked up at a time.
@@ -51,7 +50,6 @@ impl Conversation {
 
     pub(super) fn offset_fetch(&self, request: &mut Reader<'_>, mut to: Writer, v: i16) -> Begun {
         let (wanted, stable) = offsets::fetch(request, v)?;
-        let wanted: Vec<_> = wanted.into_iter().map(owned).collect();
         let (service, cx) = self.caller();
         Ok(deferred(async move {
             let (mut all, mut wanted) = (Vec::new(), wanted.into_iter());
@@ -81,28 +79,22 @@ pub(in crate::kafka) fn with_codes<T, C>(places: &Places<T>, codes: Vec<C>) -> P
     places.iter().map(of_topic).collect()
 }
 
-/// Whose offsets, and of which partitions of which topics.
-type Asked = (String, Option<Vec<(String, Vec<i32>)>>);
-
-fn owned((group, topics): offsets::Wanted<'_>) -> Asked {
-    let topics = topics.map(|all| all.into_iter().map(|(name, of)| (name.to_owned(), of)).collect());
-    (group.to_owned(), topics)
-}
-
 /// With `stable`, an offset that an incomplete transaction has committed is an error, after which the client asks again.
-async fn positions(service: &Service, cx: &Context, (group, wanted): Asked, stable: bool) -> Positions {
+async fn positions(service: &Service, cx: &Context, asked: Wanted, stable: bool) -> Positions {
     // Version 1 has no error code for the group, and a missing partition would read as "no offset".
-    let refused = |error: Refused| {
-        let code = member_code(&error);
+    let refused = |code| {
         let failed = |indices: &[i32]| indices.iter().map(|index| (*index, Err(code))).collect();
-        let topics = wanted.iter().flatten().map(|(name, indices)| (name.clone(), failed(indices)));
-        Positions { group: group.clone(), code, topics: topics.collect() }
+        let topics = asked.topics.iter().flatten().map(|(name, indices)| (name.clone(), failed(indices)));
+        Positions { group: asked.group.clone(), code, topics: topics.collect() }
     };
-    let (GroupDescription { committed, annotations, pending, .. }, image) =
-        match service.group_state(cx, &group, false).await {
-            Ok((described, image)) => (described.unwrap_or_default(), image),
-            Err(error) => return refused(error),
-        };
+    let (described, image) = match service.group_state(cx, &asked.group, asked.member.is_some()).await {
+        Ok((described, image)) => (described.unwrap_or_default(), image),
+        Err(error) => return refused(member_code(&error)),
+    };
+    if let Err(code) = asked.check_member(&described) {
+        return refused(code);
+    }
+    let GroupDescription { committed, annotations, pending, .. } = described;
     let mut annotations: BTreeMap<_, _> =
         annotations.into_iter().map(|(topic, index, it)| ((topic, index), it)).collect();
     let mut known: BTreeMap<String, BTreeMap<i32, Result<Committed, Code>>> = BTreeMap::new();
@@ -117,7 +109,7 @@ async fn positions(service: &Service, cx: &Context, (group, wanted): Asked, stab
         let of_topic = known.entry(entry.name.to_string()).or_default();
         of_topic.insert(partition.cast_signed(), Err(Code::UnstableOffsetCommit));
     }
-    let topics = match wanted {
+    let topics = match asked.topics {
         None => {
             let found = |(index, committed): (i32, Result<_, _>)| (index, committed.map(Some));
             known.into_iter().map(|(name, of)| (name, of.into_iter().map(found).collect())).collect()
@@ -141,5 +133,5 @@ async fn positions(service: &Service, cx: &Context, (group, wanted): Asked, stab
             wanted.into_iter().map(topic).collect()
         }
     };
-    Positions { group, code: Code::None, topics }
+    Positions { group: asked.group, code: Code::None, topics }
 }

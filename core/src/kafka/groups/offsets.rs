@@ -3,6 +3,7 @@
 use super::super::codec::{Malformed, Reader, Writer};
 use super::super::{Code, repeats};
 use super::{Member, Places};
+use crate::group::GroupDescription;
 use crate::group::kafka::Annotation;
 
 /// A committed offset.
@@ -81,14 +82,50 @@ fn results(to: &mut Writer, all: &Places<Code>) {
     to.tags();
 }
 
-/// Whose positions are asked for, and of which partitions; `None`: of all that have one.
-pub type Wanted<'a> = (&'a str, Option<Vec<(&'a str, Vec<i32>)>>);
+/// What is asked of one group.
+#[derive(Debug)]
+pub struct Wanted {
+    /// The group.
+    pub group: String,
+    /// The id and epoch of the member that asks, with the consumer protocol.
+    pub member: Option<(String, i32)>,
+    /// The partitions; `None` for all that have an offset.
+    pub topics: Option<Vec<(String, Vec<i32>)>>,
+}
+
+impl Wanted {
+    fn new(group: &str, member: Option<(&str, i32)>, topics: Option<Vec<(&str, Vec<i32>)>>) -> Self {
+        let owned = |all| repeats::indices(all).into_iter().map(|(name, of)| (name.to_owned(), of)).collect();
+        Self {
+            group: group.to_owned(),
+            member: member.map(|(id, epoch)| (id.to_owned(), epoch)),
+            topics: topics.map(owned),
+        }
+    }
+
+    /// Checks that the member is current, in a description with details. Only groups of the consumer protocol are checked.
+    ///
+    /// # Errors
+    /// The code for the whole group.
+    pub fn check_member(&self, group: &GroupDescription) -> Result<(), Code> {
+        let has_subscribers = group.summary.as_ref().is_some_and(|summary| summary.has_subscribers);
+        let Some((id, epoch)) = self.member.as_ref().filter(|_| has_subscribers) else { return Ok(()) };
+        let mut all = group.members.iter().filter_map(|member| member.details.as_ref());
+        let found =
+            all.find(|details| details.profile.as_ref().is_some_and(|profile| profile.id.as_str() == id));
+        match found.and_then(|details| details.subscriber.as_ref()) {
+            Some((current, _)) if current == epoch => Ok(()),
+            Some(_) => Err(Code::StaleMemberEpoch),
+            None => Err(Code::UnknownMemberId),
+        }
+    }
+}
 
 /// Reads whose positions are asked for, and whether one that a transaction is about to change must be withheld.
 ///
 /// # Errors
 /// [`Malformed`].
-pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted<'a>>, bool), Malformed> {
+pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted>, bool), Malformed> {
     let topics = |from: &mut Reader<'a>| {
         from.list(|from| {
             let topic = (from.string()?, from.list(Reader::i32)?.unwrap_or_default());
@@ -97,23 +134,22 @@ pub fn fetch<'a>(from: &mut Reader<'a>, v: i16) -> Result<(Vec<Wanted<'a>>, bool
         })
     };
     if v < 8 {
-        let wanted = (from.string()?, topics(from)?.map(repeats::indices));
+        let wanted = Wanted::new(from.string()?, None, topics(from)?);
         return Ok((vec![wanted], v >= 7 && from.bool()?));
     }
     let groups = from.list(|from| {
         let name = from.string()?;
-        if v >= 9 {
-            let _member_and_epoch = (from.nullable_string()?, from.i32()?);
-        }
-        let group = (name, topics(from)?);
+        let (member, epoch) = if v >= 9 { (from.nullable_string()?, from.i32()?) } else { (None, -1) };
+        let group = (name, (member.zip(Some(epoch)).filter(|_| epoch >= 0), topics(from)?));
         from.tags()?;
         Ok(group)
     });
-    let groups = repeats::merged(groups?.unwrap_or_default(), |earlier, later| match (earlier, later) {
-        (Some(earlier), Some(later)) => earlier.extend(later),
-        (earlier, _) => *earlier = None,
-    });
-    let wanted = groups.into_iter().map(|(group, topics)| (group, topics.map(repeats::indices)));
+    let groups =
+        repeats::merged(groups?.unwrap_or_default(), |(_, earlier), (_, later)| match (earlier, later) {
+            (Some(earlier), Some(later)) => earlier.extend(later),
+            (earlier, _) => *earlier = None,
+        });
+    let wanted = groups.into_iter().map(|(group, (member, topics))| Wanted::new(group, member, topics));
     Ok((wanted.collect(), from.bool()?))
 }
 

@@ -2,10 +2,14 @@
 
 use super::admin::{list, producers, write_marker};
 use super::{UNSTABLE_OFFSET_COMMIT, VERSIONS, committed, settings, start, write};
+use pubsub_core::kafka::Api;
+use pubsub_core::kafka::codec::Reader;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::Topic;
-use pubsub_tests::cluster::{Cluster, ports};
-use pubsub_tests::kafka::client::Target;
+use pubsub_tests::cluster::{Cluster, Settings, ports};
+use pubsub_tests::kafka::Connection;
+use pubsub_tests::kafka::batch::{Producer, Record, encode_in_transaction};
+use pubsub_tests::kafka::client::{Target, first_partition, one_partition};
 use pubsub_tests::kafka::transactions::{Transactor, Version};
 use std::sync::Arc;
 
@@ -98,5 +102,41 @@ async fn the_outside_port_serves_transactions_of_every_coordinator_and_leader() 
         };
         assert_eq!(producer.client.offset(id, &name, 0, true).await.unwrap(), (0, offset));
         assert_eq!(committed(&mut producer.client, &name, 2).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn below_the_feature_level_requests_are_retriable_and_no_batch_overtakes_a_refused_one() {
+    let _alone = alone().await;
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let name = Topic::create(&cluster, 1, "early", "rf=1&owner_id=1&wait=ready").await.name;
+    // A Kafka port asks for the level, which does not rise while a broker is down.
+    cluster.kill9(3);
+    cluster.set_environment(1, &[("PUBSUB_KAFKA_PORT", &cluster.place(1).kafka.port().to_string())]);
+    cluster.restart(1);
+    cluster.wait_broker_ready(1).await;
+    Topic::named(&cluster, &name).leader_among(&[1]).await;
+    let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
+
+    let versions =
+        kafka.call_any(Api::ApiVersions, 3, |to| to.string("test").string("1").tags()).await.unwrap();
+    assert!(
+        versions.ends_with(b"\x01\0\x1a\x02\x14transaction.version\0\x01\0\x02\0"),
+        "supported, but not finalized"
+    );
+    let found = kafka.call(Api::FindCoordinator, 1, |to| to.string(&name).i8(1)).await.unwrap();
+    assert!(
+        found[4..6] == [0, 15] && String::from_utf8_lossy(&found).contains("not available yet"),
+        "{found:?}"
+    );
+    assert!(cluster.log(1).contains("transactions are not available yet"));
+    for (sequence, why) in [(0, "not available yet"), (1, "an earlier batch"), (0, "not available yet")] {
+        let batch = [encode_in_transaction(&[Record::of("early")], Producer { id: 7, epoch: 0, sequence })];
+        let produced = kafka.call(Api::Produce, 8, |to| {
+            one_partition(to.string(&name).i16(-1).i32(30_000), &name, |to| to.i32(0).bytes(&batch))
+        });
+        let produced = produced.await.unwrap();
+        let code = first_partition(&mut Reader::new(&produced, false), |from| from.i16());
+        assert!(code == Ok(19) && String::from_utf8_lossy(&produced).contains(why), "{produced:?}");
     }
 }

@@ -1,11 +1,11 @@
-//! Offsets in a transaction are fenced by the consumer's membership.
+//! The consumer's membership fences the offsets that it commits in a transaction, and those that it fetches.
 
 use super::{CLUSTER, VERSIONS, start};
 use bytes::Bytes;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::Writer;
 use pubsub_tests::kafka::client::{Client, Target};
-use pubsub_tests::kafka::transactions::Commit;
+use pubsub_tests::kafka::transactions::{Commit, Version};
 
 const ILLEGAL_GENERATION: i16 = 22;
 const UNKNOWN_MEMBER_ID: i16 = 25;
@@ -86,5 +86,37 @@ async fn only_a_current_member_or_none_commits_in_every_kind_of_group() {
         assert_eq!((other, unknown), (ILLEGAL_GENERATION, UNKNOWN_MEMBER_ID), "{assignor:?}");
         producer.commit().await.unwrap();
         assert_eq!(producer.client.offset(&name, &name, 0, true).await.unwrap(), (0, 2), "{assignor:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_of_the_consumer_protocol_fetches_offsets_only_in_its_current_epoch() {
+    let cluster = CLUSTER.get().await;
+    let (name, mut producer) = start(&cluster, Version::Two).await;
+    let (id, epoch) = join(&mut producer.client, &name, None).await;
+    let cases = [
+        (Some(&*id), epoch, 0),
+        (None, -1, 0),
+        (Some(&*id), epoch + 1, 113),
+        (Some("stranger"), epoch, UNKNOWN_MEMBER_ID),
+    ];
+    for (member, epoch, code) in cases {
+        let fetched = producer.client.call(
+            Target::Group(&name),
+            (Api::OffsetFetch, 9),
+            |to| {
+                to.list(&[&name], |to, name| {
+                    _ = to.string(name).nullable_string(member).i32(epoch).no_list().tags()
+                })
+                .i8(1)
+                .tags()
+            },
+            |from| {
+                let (_throttle_ms, _groups, _name, _no_topics) =
+                    (from.i32()?, from.i8()?, from.string()?, from.i8()?);
+                Ok((from.i16()?, ()))
+            },
+        );
+        assert_eq!(fetched.await.unwrap().0, code, "{member:?} in {epoch}");
     }
 }
