@@ -176,8 +176,9 @@ impl Queue {
 
     /// Counts records by their state, and what happened to them.
     pub(super) fn counts(&self, partition: u32) -> OpenRecords {
-        let mut counts =
-            OpenRecords { partition, finished: self.floor + self.finished_ahead(), ..self.counted };
+        let finished = self.floor + self.finished_ahead();
+        let finished_end = self.done.last_key_value().map_or(0, |(_, end)| *end);
+        let mut counts = OpenRecords { partition, finished, finished_end, ..self.counted };
         for open in self.open.values() {
             match open.state {
                 State::Out { .. } => counts.out += 1,

@@ -339,6 +339,9 @@ pub struct OpenRecords {
     /// Offsets that need no more work, in whichever order they were finished. A coordinator of 0.2.0 reports 0.
     #[serde(default)]
     pub finished: u64,
+    /// The offset after the highest of them, if a lower one is unfinished; else 0.
+    #[serde(default)]
+    pub finished_end: Offset,
 }
 
 impl std::ops::AddAssign for OpenRecords {

@@ -39,5 +39,6 @@ mod retention;
 mod storage;
 mod streams;
 mod tls;
+mod transaction_admin;
 mod transactions_read;
 mod work;
