@@ -176,7 +176,10 @@ impl Service {
             return self.fetch_here(&fetch).await;
         }
         let grace = if has_responded && fetch.bytes_max > 0 { TRANSFER_GRACE } else { NETWORK_GRACE };
-        let timeout = Duration::from_millis(fetch.wait_ms) + grace;
+        // Large batches get time in proportion to their size.
+        let read = fetch.partitions.iter().filter(|_| fetch.bytes_max > 0).map(|wanted| wanted.partition);
+        let factor = u32::try_from(self.read_bytes(read) / READ_BYTES).unwrap_or(1);
+        let timeout = Duration::from_millis(fetch.wait_ms) + grace * factor;
         let partitions: Vec<u32> = fetch.partitions.iter().map(|wanted| wanted.partition.partition).collect();
         let response = self.ask_peer(replica, &Request::Fetch(fetch), Bytes::new(), timeout).await;
         let decoded = response.and_then(|(heads, body)| {

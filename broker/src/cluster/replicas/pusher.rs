@@ -5,6 +5,7 @@ use crate::metrics::Metrics;
 use crate::peer::link::Links;
 use bytes::Bytes;
 use pubsub_core::ids::BrokerId;
+use pubsub_core::limits::REPLICATE_BYTES_MAX;
 use pubsub_core::partition::Input;
 use pubsub_core::wire::internal::ReplicateRequest;
 use pubsub_core::wire::link::Kind;
@@ -25,8 +26,11 @@ impl Pusher {
         while let Some(request) = requests.recv().await {
             let body = pubsub_core::wire::replicate::encode(&request);
             self.metrics.bytes_pushed.inc_by(u64::try_from(body.len()).unwrap_or(u64::MAX));
+            // With a fixed timeout, a large batch would never cross a network that carries full ordinary requests.
+            let timeout =
+                self.timeout * u32::try_from(body.len().div_ceil(REPLICATE_BYTES_MAX)).unwrap_or(1).max(1);
             let parts = [body, Bytes::new()];
-            let reply = match self.links.ask(self.to, Kind::Replicate, parts, self.timeout).await {
+            let reply = match self.links.ask(self.to, Kind::Replicate, parts, timeout).await {
                 Ok(reply) => serde_json::from_slice(&reply).ok(),
                 Err(error) => {
                     tracing::debug!(peer = %self.to, %error, "a replication request got no response");
