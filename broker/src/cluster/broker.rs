@@ -178,8 +178,8 @@ impl Broker {
             };
             drop(in_flight);
             let result = match result {
-                // A leader that was replaced and does not know it lacks what its successor took.
-                Err(AppendError::OutOfOrder { .. })
+                // A leader that was replaced and does not know it lacks what its successor took: records, or a marker.
+                Err(AppendError::OutOfOrder { .. } | AppendError::NotInTransaction)
                     if !Box::pin(inner.replicas.confirm(partition, leader_epoch, PROOF)).await =>
                 {
                     Err(AppendError::NotLeader { leader: None })

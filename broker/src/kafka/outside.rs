@@ -74,9 +74,14 @@ impl Conversation {
                 (Err(AppendError::NotLeader { leader: None }), failed)
             } else {
                 let appended = append.await;
-                // A batch that is refused for its sequence may never come again.
-                let decided =
-                    matches!(appended, Ok(_) | Err(AppendError::Duplicate | AppendError::OutOfOrder { .. }));
+                // A batch that is refused for its sequence or its transaction may never come again.
+                let decided = matches!(
+                    appended,
+                    Ok(_)
+                        | Err(AppendError::Duplicate
+                            | AppendError::OutOfOrder { .. }
+                            | AppendError::NotInTransaction)
+                );
                 (appended, producer.filter(|_| !decided))
             };
             // Maybe nothing comes behind it.

@@ -80,11 +80,10 @@ pub(super) async fn write_marker(
     written.await.unwrap().0
 }
 
-/// Returns the error code, and the state, the timeout, whether there is a start time, the producer and the partitions.
-async fn describe(
-    client: &mut Client,
-    id: &str,
-) -> (i16, (String, i32, bool, (i64, i16), Vec<(String, Vec<i32>)>)) {
+/// The state, the timeout, whether there is a start time, the producer and the partitions.
+type Described = (String, i32, bool, (i64, i16), Vec<(String, Vec<i32>)>);
+
+async fn describe(client: &mut Client, id: &str) -> (i16, Described) {
     let described = client.call(
         Target::Transaction(id),
         (Api::DescribeTransactions, 0),
