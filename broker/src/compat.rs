@@ -92,6 +92,8 @@ fn as_http(to: BrokerId, request: &Request, image: &Image) -> Option<(RequestHea
         | Request::DropCached(_)
         | Request::SearchTime(..)
         | Request::ListEpochs(_)
+        | Request::ListOpenTransactions
+        | Request::ListProducers(_)
         | Request::CountBytes(..) => return None,
     };
     Some((RequestHead { method: method.to_owned(), path, headers }, body))

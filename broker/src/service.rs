@@ -26,6 +26,7 @@ mod recovery;
 pub(crate) mod session;
 pub(crate) mod stream;
 pub(crate) mod topics;
+pub(crate) mod transactions;
 
 use crate::auth::Access;
 use crate::cluster::broker::Broker;
