@@ -205,7 +205,14 @@ pub(crate) fn alter_isr(image: &Image, request: &AlterIsr, rules: Rules) -> Opti
     {
         return None;
     }
-    let isr: Vec<_> = entry.replicas.iter().filter(|id| wanted.contains(id)).copied().collect();
+    let mut isr: Vec<_> = entry.replicas.iter().filter(|id| wanted.contains(id)).copied().collect();
+    // A member that was fenced while this request was on its way stayed only because of the floor. An idle leader would never
+    // ask to drop it, and could not prove its leadership.
+    for dead in entry.isr.iter().filter(|id| !image.is_alive(**id) && **id != request.leader) {
+        if isr.len() > size(entry.floor(config)) {
+            isr.retain(|member| member != dead);
+        }
+    }
     let former_min_isr = entry.former_min_isr.filter(|_| isr.len() < size(config.min_isr));
     // The same members again are a change too: it uses the token up. That is how a leader withdraws a wish for a member
     // that fell silent, which a delayed copy could otherwise fulfil after the leader stopped counting that member.
@@ -313,6 +320,18 @@ mod tests {
         let (_, entry) = only(&after);
         assert_eq!(entry.leader, Some(b(3)));
         assert_eq!(entry.isr.len(), 2, "{:?}", entry.isr);
+    }
+
+    #[test]
+    fn a_member_that_was_fenced_at_the_floor_leaves_when_another_joins() {
+        let image = with_topic(3, 2, &[1, 2, 3]);
+        let image = done(&image, &[alter_isr(&image, &wish(&image, &[1, 2]), Rules::default()).unwrap()]);
+        let (same, join) = (wish(&image, &[1, 2]), wish(&image, &[1, 2, 3]));
+        let fenced = done(&image, &fence(&image, &ids(&[2]), Rules::default()));
+        for (request, isr) in [(same, [b(1), b(2)]), (join, [b(1), b(3)])] {
+            let after = done(&fenced, &[alter_isr(&fenced, &request, Rules::default()).unwrap()]);
+            assert_eq!(only(&after).1.isr, isr);
+        }
     }
 
     #[test]
