@@ -102,6 +102,9 @@ pub(crate) struct Metrics {
     pub(crate) memory_request_bytes: Gauge,
     pub(crate) memory_response_bytes: Gauge,
     pub(crate) stalled_connections_closed: Counter,
+    transactions: Family<OutcomeLabel, Counter>,
+    pub(crate) last_stable_offset: Family<PartitionLabel, Gauge>,
+    pub(crate) last_stable_offset_lag: Family<PartitionLabel, Gauge>,
 }
 
 /// A histogram of seconds.
@@ -120,6 +123,7 @@ impl Metrics {
         metrics.register_state();
         metrics.register_work();
         metrics.register_memory();
+        metrics.register_transactions();
         metrics.register_later("pubsub_delayed");
         // The name in 0.2.0, which dashboards may use.
         metrics.register_later("pubsub_later");
@@ -193,6 +197,20 @@ impl Metrics {
         add(to, "stalled_connections_closed", help, &self.stalled_connections_closed);
     }
 
+    fn register_transactions(&mut self) {
+        // A series that first appears with 1 would hide that transaction from `rate`.
+        for outcome in ["commit", "abort"] {
+            self.transactions.get_or_create(&OutcomeLabel { outcome }).inc_by(0);
+        }
+        let to = self.registry.sub_registry_with_prefix("pubsub");
+        let help = "Transactions that this broker completed as their coordinator, by outcome";
+        add(to, "transactions_completed", help, &self.transactions);
+        let help = "First offset of the oldest open transaction in a partition led by this broker";
+        add(to, "last_stable_offset", help, &self.last_stable_offset);
+        let help = "Offsets between the last stable offset and the high watermark";
+        add(to, "last_stable_offset_lag", help, &self.last_stable_offset_lag);
+    }
+
     fn register_later(&mut self, prefix: &str) {
         let to = self.registry.sub_registry_with_prefix(prefix);
         add(to, "waiting", "Delayed publishes waiting on this broker", &self.later_waiting);
@@ -206,6 +224,13 @@ impl Metrics {
             self.records_published.inc_by(records);
             self.publish_seconds.0.observe(seconds);
         }
+    }
+
+    /// Counts a transaction whose markers are all written.
+    pub(crate) fn transaction_completed(&self, commits: bool) {
+        self.transactions
+            .get_or_create(&OutcomeLabel { outcome: if commits { "commit" } else { "abort" } })
+            .inc();
     }
 
     pub(crate) fn alarm(&self, id: Invariant) {

@@ -14,6 +14,7 @@ use crate::restore::RestoreArgs;
 use crate::subscribe::SubscribeArgs;
 use crate::token::TokenArgs;
 use crate::topic::TopicCommand;
+use crate::transaction::TransactionCommand;
 use crate::work::WorkArgs;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::ffi::OsString;
@@ -88,6 +89,9 @@ pub(crate) enum Command {
     /// List, describe, configure, reset and delete consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
+    /// List and abort the transactions of Kafka producers
+    #[command(subcommand)]
+    Transaction(TransactionCommand),
     /// Manage authorization: grants (ACLs) for topics and groups
     #[command(subcommand)]
     Grant(GrantCommand),

@@ -19,6 +19,7 @@ mod signals;
 mod subscribe;
 mod token;
 mod topic;
+mod transaction;
 mod work;
 
 use args::{Cli, Command};
@@ -74,6 +75,7 @@ async fn command_of(command: Command) -> Result<(), Failure> {
         Command::Subscribe(args) => subscribe::run(args).await,
         Command::Work(args) => work::run(args).await,
         Command::Group(command) => group::run(command).await,
+        Command::Transaction(command) => transaction::run(command).await,
         Command::Cluster(command) => cluster::run(command).await,
         Command::Check(args) => check::run(args).await,
         Command::Inspect(args) => inspect::run(&args),

@@ -48,7 +48,7 @@ impl Guard {
 /// the same name would be deleted too. One whose answer is lost is not sent again.
 #[derive(Clone, Debug)]
 pub struct Admin {
-    transport: Transport,
+    pub(crate) transport: Transport,
 }
 
 impl Admin {

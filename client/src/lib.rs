@@ -38,6 +38,7 @@ pub mod producer;
 pub mod record;
 pub mod retry;
 pub mod ticket;
+mod transactions;
 pub mod transport;
 pub mod work;
 

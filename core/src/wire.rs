@@ -9,4 +9,5 @@ pub mod link;
 pub mod metrics;
 pub mod moment;
 pub mod replicate;
+pub mod transactions;
 pub mod work;

@@ -36,6 +36,7 @@ fn requires(method: &Method, route: &str) -> Option<Requires> {
         ("GET" | "POST", "/session") | ("GET", "/admin/leader" | "/admin/brokers") => Requires::Token,
         ("GET", "/admin/overview" | "/admin/events" | "/admin/brokers/{broker}/load") => Requires::Monitor,
         ("GET", "/stats" | "/metrics" | "/healthz/cluster") => Requires::Monitor,
+        (_, route) if route.starts_with("/admin/transactions") => Requires::Token,
         (_, route) if route.starts_with("/admin/topics/{name}") => Requires::ManageTopic,
         _ => Requires::Administrator,
     })

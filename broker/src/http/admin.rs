@@ -11,6 +11,7 @@ pub(crate) mod grants;
 pub(crate) mod overview;
 pub(crate) mod remove;
 pub(crate) mod replicas;
+pub(crate) mod transactions;
 
 use crate::http::serve::query::Query;
 use crate::http::serve::{App, Segments, Whole};

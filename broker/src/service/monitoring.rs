@@ -23,6 +23,9 @@ use utoipa::ToSchema;
 /// Groups that one broker shows, the ones furthest behind.
 const LAGS_SHOWN_MAX: usize = 50;
 
+/// Partitions with an open transaction that have series of their own.
+const UNSTABLE_SHOWN_MAX: usize = 1_000;
+
 /// How long another broker may take to say how busy it is: people watch this.
 const WITHIN: Duration = Duration::from_millis(700);
 
@@ -257,6 +260,7 @@ fn show_state(broker: &Broker) {
     metrics.partitions_held.set(gauge(views.len()));
     let Some(image) = broker.image() else { return };
     show_replicas(broker, &image, &views);
+    show_unstable(broker, &image, &views);
     let partitions = image.topics.values().flat_map(|topic| &topic.partitions);
     metrics.partitions_without_leader.set(gauge(partitions.filter(|entry| entry.leader.is_none()).count()));
     metrics.brokers_down.set(gauge(image.missed().count()));
@@ -294,6 +298,23 @@ fn show_replicas(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition
         if let Some(in_sync) = in_sync {
             metrics.isr_size.get_or_create(&label).set(gauge(in_sync));
         }
+    }
+}
+
+/// Shows the led partitions in which a transaction holds readers back, those that are furthest behind first.
+fn show_unstable(broker: &Broker, image: &Image, views: &BTreeMap<TopicPartition, ReplicaView>) {
+    let metrics = &broker.inner.metrics;
+    let lag = |view: &ReplicaView| view.high_watermark - view.last_stable();
+    let mut unstable: Vec<_> =
+        views.iter().filter(|(_, view)| view.role == Role::Leader && lag(view) > 0).collect();
+    unstable.sort_by_key(|(_, view)| std::cmp::Reverse(lag(view)));
+    metrics.last_stable_offset.clear();
+    metrics.last_stable_offset_lag.clear();
+    for (at, view) in unstable.into_iter().take(metrics.partitions_max.min(UNSTABLE_SHOWN_MAX)) {
+        let Some(topic) = image.topics.get(&at.topic) else { continue };
+        let label = PartitionLabel { topic: topic.name.to_string(), partition: at.partition };
+        metrics.last_stable_offset.get_or_create(&label).set(gauge(view.last_stable()));
+        metrics.last_stable_offset_lag.get_or_create(&label).set(gauge(lag(view)));
     }
 }
 

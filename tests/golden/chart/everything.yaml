@@ -1855,6 +1855,15 @@ spec:
             summary: Group {{ $labels.group }} is not catching up with {{ $labels.topic }}
             description: Records arrive faster than the group processes them, or it has no consumers. pubsub group describe shows the lag of each partition; pubsub group delete removes an unused group.
             runbook: docs/operations/runbook.md#a-group-does-not-catch-up
+        - alert: PubsubTransactionStuck
+          # The same offset as 15 minutes ago, the longest timeout of a transaction. Only the leader exports it, and only while one is open.
+          expr: 'max by (topic, partition) (pubsub_last_stable_offset{namespace="pubsub", job="events-broker"}) == max by (topic, partition) (pubsub_last_stable_offset{namespace="pubsub", job="events-broker"} offset 15m)'
+          for: 2m
+          labels: {severity: warning}
+          annotations:
+            summary: A transaction has blocked {{ $labels.topic }}/{{ $labels.partition }} for longer than any timeout allows
+            description: Consumers of committed records cannot read past it. pubsub transaction list shows the transaction.
+            runbook: docs/operations/runbook.md#a-transaction-is-stuck
         - alert: PubsubVolumeNearlyFull
           # Twice what publishes are refused at, so that there is time to enlarge it.
           expr: 'min by (pod) (pubsub_store_free_bytes{namespace="pubsub", job="events-broker"} - 2 * pubsub_store_free_bytes_min{namespace="pubsub", job="events-broker"}) < 0'

@@ -23,12 +23,13 @@ const NODE_LOCAL: &[&str] = &[
 /// Routes that ask nobody for a name.
 const OPEN: &[&str] = &["/livez", "/readyz", "/docs", "/openapi.json"];
 /// Changes that pass no body on, because they take none.
-const WITHOUT_BODY: &[&str] = &["/groups/{group}", "/session"];
+const WITHOUT_BODY: &[&str] = &["/groups/{group}", "/session", "/admin/transactions/{transactional_id}/abort"];
 
 /// Adds to each operation what follows from its kind.
 pub(super) fn complete(openapi: &mut OpenApi) {
     for (path, item) in &mut openapi.paths.paths {
-        let admin = path.starts_with("/admin/");
+        // Transactions are changed by their coordinators, not by the controller.
+        let admin = path.starts_with("/admin/") && !path.starts_with("/admin/transactions");
         let local = NODE_LOCAL.contains(&path.as_str());
         let open = OPEN.contains(&path.as_str());
         for operation in all(item) {

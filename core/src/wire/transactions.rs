@@ -1,0 +1,165 @@
+//! Bodies about the transactions of Kafka producers.
+
+use crate::control::image::Image;
+use crate::group::transactions::{Description, State, TransactionalId};
+use crate::ids::{BrokerId, Offset};
+use crate::record::transaction::ProducerEpoch;
+use serde::{Deserialize, Serialize};
+
+/// Most transactions of each kind in one [`TransactionList`].
+pub const TRANSACTIONS_LISTED_MAX: usize = 1_000;
+
+/// Response to `GET /admin/transactions`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TransactionList {
+    /// The incomplete transactions, oldest first; at most 1,000.
+    pub transactions: Vec<TransactionDetail>,
+    /// How many there are, including those that are not listed.
+    pub total: usize,
+    /// The partitions whose oldest open transaction hangs, sorted by topic; at most 1,000.
+    pub hanging: Vec<HangingTransaction>,
+    /// Brokers that did not respond, so that hanging transactions in the partitions that they lead may be missing.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<u32>))]
+    pub unreachable_brokers: Vec<BrokerId>,
+}
+
+impl TransactionList {
+    /// Lists the incomplete transactions among these; with a topic, only those that write to it.
+    pub fn new(mut all: Vec<(TransactionalId, Description)>, topic: Option<&str>, image: &Image) -> Self {
+        all.retain(|(_, description)| {
+            let mut topics = description.participants.topics.keys().filter_map(|id| image.topics.get(id));
+            description.open_ms.is_some()
+                && topic.is_none_or(|name| topics.any(|entry| entry.name.as_str() == name))
+        });
+        all.sort_by_key(|(_, description)| std::cmp::Reverse(description.open_ms));
+        let listed = all.iter().take(TRANSACTIONS_LISTED_MAX);
+        let transactions = listed.map(|(id, it)| TransactionDetail::new(id.as_str(), it, image)).collect();
+        Self { transactions, total: all.len(), hanging: Vec::new(), unreachable_brokers: Vec::new() }
+    }
+
+    /// Adds what the leaders of partitions reported.
+    pub fn set_hanging(&mut self, mut hanging: Vec<HangingTransaction>, unreachable_brokers: Vec<BrokerId>) {
+        hanging.sort_by(|one, other| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
+        hanging.truncate(TRANSACTIONS_LISTED_MAX);
+        (self.hanging, self.unreachable_brokers) = (hanging, unreachable_brokers);
+    }
+}
+
+/// The newest transaction of a transactional id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TransactionDetail {
+    /// The producer's `transactional.id`.
+    pub transactional_id: String,
+    /// `ongoing` while it is open, `prepare_commit` or `prepare_abort` while its markers are written, and then `complete_commit`
+    /// or `complete_abort`.
+    pub state: String,
+    /// Kafka's producer id, as a decimal string, because it does not fit in a double.
+    pub producer_id: String,
+    /// The producer's epoch.
+    pub producer_epoch: u16,
+    /// The producer's `transaction.timeout.ms`.
+    pub timeout_ms: u64,
+    /// How long ago it began, in ms; null once it is complete.
+    pub open_ms: Option<u64>,
+    /// What it writes to, without the topics that the caller may not see.
+    pub topics: Vec<TransactionTopic>,
+    /// The groups whose offsets it commits, without those that the caller may not see.
+    pub groups: Vec<String>,
+}
+
+impl TransactionDetail {
+    /// Describes a transaction, without the topics that have been deleted.
+    pub fn new(transactional_id: &str, description: &Description, image: &Image) -> Self {
+        let Description { producer, state, timeout_ms, open_ms, participants } = description;
+        let topics = participants.topics.iter().filter_map(|(id, partitions)| {
+            let topic = image.topics.get(id)?.name.to_string();
+            Some(TransactionTopic { topic, partitions: partitions.iter().copied().collect() })
+        });
+        let mut topics: Vec<_> = topics.collect();
+        topics.sort_by(|one, other| one.topic.cmp(&other.topic));
+        let state = match state {
+            State::Empty => "empty",
+            State::Ongoing => "ongoing",
+            State::PrepareCommit => "prepare_commit",
+            State::PrepareAbort => "prepare_abort",
+            State::CompleteCommit => "complete_commit",
+            State::CompleteAbort => "complete_abort",
+        };
+        Self {
+            transactional_id: transactional_id.to_owned(),
+            state: state.to_owned(),
+            producer_id: producer.id.to_string(),
+            producer_epoch: producer.epoch,
+            timeout_ms: *timeout_ms,
+            open_ms: *open_ms,
+            topics,
+            groups: participants.groups.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+/// The partitions of one topic that a transaction writes to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TransactionTopic {
+    /// The topic's name.
+    pub topic: String,
+    /// The partitions, in ascending order.
+    pub partitions: Vec<u32>,
+}
+
+/// A transaction that is open in a partition although no coordinator knows it, so that no timeout ends it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct HangingTransaction {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The offset of its first record.
+    pub first_offset: Offset,
+    /// Kafka's producer id, as a decimal string.
+    pub producer_id: String,
+    /// The producer's epoch.
+    pub producer_epoch: u16,
+}
+
+impl HangingTransaction {
+    /// Describes one.
+    pub fn new(topic: String, partition: u32, first_offset: Offset, producer: ProducerEpoch) -> Self {
+        Self {
+            topic,
+            partition,
+            first_offset,
+            producer_id: producer.id.to_string(),
+            producer_epoch: producer.epoch,
+        }
+    }
+}
+
+/// Body of `POST /admin/transactions/abort`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AbortHangingRequest {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: u32,
+    /// The offset of the transaction's first record, as it is listed.
+    pub first_offset: Offset,
+}
+
+impl AbortHangingRequest {
+    /// Names a transaction by where it begins.
+    pub fn new(topic: impl Into<String>, partition: u32, first_offset: Offset) -> Self {
+        Self { topic: topic.into(), partition, first_offset }
+    }
+}
