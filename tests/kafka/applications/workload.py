@@ -60,7 +60,7 @@ class Process:
             self._launch()
             return "no response"
         line = self._process.stdout.readline().decode().strip()
-        assert line, "a producer has exited"
+        assert line, f"a producer has exited with {self._process.wait()}"
         return line
 
     def signal(self, number: int) -> None:

@@ -348,7 +348,7 @@ def transaction_fencing(s: Scenario) -> None:
 
 def transaction_timeout(s: Scenario) -> None:
     s.topic(1)
-    producer = s.transactor(transaction_timeout_ms=3_000)
+    producer = s.transactor(transaction_timeout_ms=5_000)
     producer.begin_transaction()
     # It has no records, because on a slow machine those could expire in the client.
     producer.send_offsets_to_transaction([s.partition(0, 1)], s.consumer().consumer_group_metadata(), s.deadline)
