@@ -2,13 +2,16 @@
 //!
 //! To add an operation, add a variant to [`Operation`], give it a weight in `operation.rs`, and handle it in `Run::apply`.
 
+mod groups;
 mod lifecycle;
 mod operation;
 mod queues;
 mod record;
 mod records;
 mod run;
+mod settings;
 mod state;
+mod transactions;
 
 use crate::caller::Caller;
 use operation::{Operation, sequence};
@@ -20,9 +23,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The seeds of `make test`. Add any seed that has found a fault.
-const SEEDS: [u64; 5] = [1, 2, 4, 6, 2_013_461_375];
-/// Combinations in which faults were found. The seeds must keep reaching them when operations or weights change.
-const COMBINATIONS: [&str; 8] = [
+const SEEDS: [u64; 5] = [2, 3, 6, 12, 25];
+/// Combinations in which faults were found or are likely. The seeds must keep reaching them when operations or weights change.
+const COMBINATIONS: [&str; 21] = [
     "a Kafka record is dead-lettered",
     "a Kafka record is restored",
     "a log that starts inside a batch is restored",
@@ -31,6 +34,19 @@ const COMBINATIONS: [&str; 8] = [
     "a job with the dead-letter headers of another topic is delivered",
     "an old receipt names a job in flight",
     "a broker restarts while jobs are in flight",
+    "a record above 4 MiB is restored",
+    "an offset with metadata is restored",
+    "an offset is deleted",
+    "a group with offsets is deleted",
+    "a member that assigns commits",
+    "a member of the consumer protocol commits",
+    "murmur2 refuses a key in another partition",
+    "a transaction commits records and an offset",
+    "a transaction with an offset is aborted",
+    "a broker restarts during a transaction",
+    "a backup is taken during a transaction",
+    "a log with ended transactions is restored",
+    "a partition with an open transaction is compacted",
 ];
 const SHRINK_TIME: Duration = Duration::from_secs(120);
 

@@ -1,8 +1,9 @@
 //! Operations on whole topics and on the cluster.
 
-use super::operation::{Protocol, Verdict};
+use super::operation::{Ending, Protocol, Verdict};
 use super::record::{Headers, Key, Payload, Sample};
 use super::run::{Run, TOPICS};
+use super::settings::HUGE_BYTES_MAX;
 use super::state::{Job, Position, Queue, Topic};
 use crate::caller::{NO_BODY, items, until};
 use crate::kafka::Request;
@@ -10,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
 use pubsub_tests::cluster::await_condition::scaled;
 use pubsub_tests::cluster::process::binary;
+use pubsub_tests::kafka::transactions::Version;
 use serde_json::{Value, json};
 use std::process::Stdio;
 use std::time::Duration;
@@ -26,12 +28,16 @@ impl Run {
 
     /// Waits until every broker describes a topic as the model has it, so that the next operation can go to any of them.
     pub(super) async fn await_metadata(&self, topic: usize) -> Result<()> {
-        let Topic { partitions, compact, .. } = &self.topics[topic];
+        let Topic { partitions, compact, murmur2, allows_huge, segment_ms, .. } = &self.topics[topic];
         let agrees = |found: Value| {
             let config = &found["config"];
             found["partition_count"] == partitions.len()
                 && config["compact"] == *compact
                 && config["retention_ms"].is_null()
+                && (config["partitioner"] == "murmur2") == *murmur2
+                // A dead-letter topic gets the limit that its letters need.
+&& (topic >= TOPICS || (config["max_record_bytes"] == HUGE_BYTES_MAX) == *allows_huge)
+                && config["kafka_settings"]["segment.ms"].as_str() == segment_ms.as_deref()
         };
         let path = self.path(topic);
         self.caller
@@ -46,7 +52,13 @@ impl Run {
         self.caller.call(self.via, &format!("PATCH {}", self.path(topic)), &settings).await.map(drop)
     }
 
-    pub(super) async fn create(&mut self, topic: usize, protocol: Protocol, partitions: usize) -> Result<()> {
+    pub(super) async fn create(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        partitions: usize,
+        murmur2: bool,
+    ) -> Result<()> {
         match protocol {
             Protocol::Http => {
                 let body = json!({"name": self.topics[topic].name, "partitions": partitions, "rf": 3});
@@ -58,6 +70,11 @@ impl Run {
             }
         }
         self.topics[topic].partitions.resize_with(partitions, Default::default);
+        if murmur2 {
+            self.await_metadata(topic).await?;
+            self.alter(topic, json!({"partitioner": "murmur2"})).await?;
+            self.topics[topic].murmur2 = true;
+        }
         self.await_metadata(topic).await
     }
 
@@ -82,6 +99,7 @@ impl Run {
         topic: usize,
         protocol: Protocol,
         partitions: usize,
+        murmur2: bool,
     ) -> Result<()> {
         self.delete(topic, protocol).await?;
         self.delayed.take_if(|(target, ..)| *target == topic);
@@ -89,12 +107,17 @@ impl Run {
         model.queues.iter_mut().for_each(Queue::clear);
         *model =
             Topic { name: model.name.clone(), queues: std::mem::take(&mut model.queues), ..Topic::default() };
-        self.create(topic, protocol, partitions).await?;
+        self.create(topic, protocol, partitions, murmur2).await?;
+        self.commit_without(&[topic]).await?;
         self.check_queue(topic, 0).await?;
         self.check_queue(topic, 1).await
     }
 
     pub(super) async fn add_partition(&mut self, topic: usize, protocol: Protocol) -> Result<()> {
+        // Jobs of one key keep their order across partitions only if the older ones are visible.
+        for partition in 0..self.topics[topic].partitions.len() {
+            self.commit_if_open_in(topic, partition).await?;
+        }
         let partitions = PARTITIONS_MAX.min(self.topics[topic].partitions.len() + 1);
         match protocol {
             Protocol::Http => self.alter(topic, json!({"partitions": partitions})).await?,
@@ -112,16 +135,26 @@ impl Run {
     }
 
     /// Turns compaction on, and waits until it has removed a record. It then keeps running during later operations.
-    pub(super) async fn compact(&mut self, topic: usize) -> Result<()> {
+    pub(super) async fn compact(&mut self, topic: usize, version: Option<Version>) -> Result<()> {
         if self.topics[topic].compact {
             return Ok(());
         }
-        let record = self.sample(Sample(Key::Text, Payload::Text, Headers::None));
+        let sample = Sample(Key::Text, Payload::Text, Headers::None);
+        let record = self.sample(sample);
         let partition = self.topics[topic].partition_for(&record, 0);
+        self.commit_if_open_in(topic, partition).await?;
         let superseded = self.topics[topic].partitions[partition].records.len();
         // The newest batch is not compacted, so the first record needs two successors.
         for protocol in [Protocol::Kafka, Protocol::Http, Protocol::Kafka] {
             self.publish(topic, protocol, vec![record.clone()], 0).await?;
+        }
+        if let Some(version) = version {
+            self.transact(topic, version, &[sample], 0).await?;
+            self.end_transaction(Ending::Abort).await?;
+            let keyless = self.sample(Sample(Key::None, Payload::Text, Headers::None));
+            self.publish(topic, Protocol::Http, vec![keyless], partition).await?;
+            self.transact(topic, version, &[sample], 0).await?;
+            self.reach("a partition with an open transaction is compacted", true);
         }
         self.topics[topic].compact = true;
         self.retake_if_compacted(topic).await?;
@@ -133,7 +166,8 @@ impl Run {
             ensure!(found.iter().all(|record| record["offset"] != superseded), "{superseded} is still there");
             Ok(())
         })
-        .await
+        .await?;
+        self.read(topic, Protocol::Kafka, (partition, superseded)).await
     }
 
     /// Lets retention remove every record.
@@ -204,13 +238,19 @@ impl Run {
         cluster.wait_ready().await;
         self.caller.everywhere("/healthz/cluster", |found| found.json()["status"] == "ok").await?;
         let in_flight = self.topics.iter().flat_map(|topic| &topic.queues).flat_map(Queue::in_flight).count();
+        self.reach("a broker restarts during a transaction", self.transaction.is_open());
         self.reach("a broker restarts while jobs are in flight", in_flight > 0);
         Ok(())
     }
 
     /// Backs up, deletes all topics and groups, and restores them. Only jobs in flight change: their attempt is repeated.
     pub(super) async fn back_up_and_restore(&mut self) -> Result<()> {
-        if self.delayed.as_ref().is_some_and(|(topic, ..)| self.topics[*topic].compact) {
+        // Whether markers at the end of a log are restored would depend on when the delayed record arrives.
+        let is_uncertain = |(topic, partition, _): &(usize, usize, _)| {
+            let (model, log) = (&self.topics[*topic], &self.topics[*topic].partitions[*partition]);
+            model.compact || log.visible_end() < log.records.len()
+        };
+        if self.delayed.as_ref().is_some_and(is_uncertain) {
             self.await_delayed().await?;
         }
         for (topic, queue) in (0..TOPICS).flat_map(|topic| [(topic, 0), (topic, 1)]) {
@@ -229,7 +269,9 @@ impl Run {
         for topic in &existing {
             self.delete(*topic, Protocol::Http).await?;
         }
-        for group in self.topics[0].queues.iter().map(|queue| &queue.group).chain([&self.group]) {
+        // A group with pending offsets cannot be deleted.
+        let readers = self.transaction.offsets.is_empty().then_some(&self.group);
+        for group in self.topics[0].queues.iter().map(|queue| &queue.group).chain(readers) {
             until("the group is deleted", async || {
                 let response =
                     self.caller.send(self.via, &format!("DELETE /groups/{group}"), NO_BODY).await?;
@@ -243,6 +285,8 @@ impl Run {
             self.await_metadata(topic).await?;
             self.restored(topic);
         }
+        self.reach("a backup is taken during a transaction", self.transaction.is_open());
+        self.commit_without(&[0, 1]).await?;
         self.await_delayed().await?;
         for topic in 0..TOPICS {
             self.retake_if_compacted(topic).await?;
@@ -252,6 +296,14 @@ impl Run {
 
     fn restored(&mut self, topic: usize) {
         let model = &mut self.topics[topic];
+        // A backup ends before the open transaction, even if other records follow that.
+        for log in &mut model.partitions {
+            let end = log.visible_end();
+            log.records.truncate(end);
+            log.inside_batches.retain(|offset| *offset < end);
+        }
+        let has_hidden =
+            model.partitions.iter().any(|log| log.visible().count() < log.records.len() - log.start);
         let has_kafka =
             model.positions().into_iter().any(|position| model.record(position).origin == Protocol::Kafka);
         for queue in &mut model.queues {
@@ -262,8 +314,13 @@ impl Run {
             }
         }
         let has_open = model.queues.iter().any(Queue::has_waiting);
+        let has_huge = model.positions().into_iter().any(|position| model.record(position).is_huge());
+        let has_metadata = model.commits.values().any(|(_, metadata)| !metadata.is_empty());
         let is_cut = model.partitions.iter().any(|log| log.inside_batches.contains(&log.start));
         self.reach("a log that starts inside a batch is restored", is_cut);
+        self.reach("a record above 4 MiB is restored", has_huge);
+        self.reach("an offset with metadata is restored", has_metadata);
+        self.reach("a log with ended transactions is restored", has_hidden);
         self.reach("a Kafka record is restored", has_kafka);
         self.reach("a queue with open jobs is restored", has_open);
     }

@@ -3,6 +3,7 @@
 //! Every operation is valid in every state, if only by doing nothing. A failing sequence can therefore be shortened freely.
 
 use super::record::{Headers, Key, Payload, Sample};
+use pubsub_tests::kafka::transactions::Version;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -22,6 +23,26 @@ pub(super) enum Verdict {
     Retry,
     Dead,
     Back,
+}
+
+/// How a Kafka consumer is a member of its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Membership {
+    /// The classic protocol with a standard assignor.
+    BrokerAssigned,
+    /// The classic protocol with an assignor of its own.
+    ClientAssigned,
+    /// The consumer protocol (KIP-848).
+    Subscriber,
+}
+
+/// How a transaction ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    Commit,
+    Abort,
+    /// Another producer takes over its transactional id.
+    Replace,
 }
 
 /// An action on topic 0 or 1, sent to broker `via`.
@@ -46,6 +67,13 @@ pub(super) enum Action {
         delay_ms: u64,
         pick: usize,
     },
+    /// Writes records and perhaps an offset in the open transaction, or begins one with this version of the protocol.
+    Transact {
+        version: Version,
+        samples: Vec<Sample>,
+        pick: usize,
+    },
+    EndTransaction(Ending),
     Read {
         protocol: Protocol,
         pick: usize,
@@ -55,6 +83,15 @@ pub(super) enum Action {
         pick: usize,
     },
     Poll,
+    /// Joins the consumer group, commits and leaves.
+    Join {
+        membership: Membership,
+        pick: usize,
+    },
+    DeleteOffset {
+        pick: usize,
+    },
+    DeleteGroup,
     Take {
         queue: usize,
         max_records: u32,
@@ -78,7 +115,14 @@ pub(super) enum Action {
         to: usize,
     },
     Lag,
-    Compact,
+    /// Sets or resets the record limit and one other setting, with IncrementalAlterConfigs or AlterConfigs.
+    Configure {
+        incremental: bool,
+        allows_huge: bool,
+        pick: usize,
+    },
+    /// With a version, an aborted and an open transaction have the newest records of a key.
+    Compact(Option<Version>),
     Trim,
     /// Deletes the oldest records of one partition with DeleteRecords.
     Purge {
@@ -90,6 +134,7 @@ pub(super) enum Action {
     Recreate {
         protocol: Protocol,
         partitions: usize,
+        murmur2: bool,
     },
     Restart {
         kill: bool,
@@ -110,8 +155,8 @@ type Phrase = fn(&mut Choices) -> Vec<Operation>;
 /// Each phrase with its weight.
 const PHRASES: &[(u32, Phrase)] = &[
     (16, |c| vec![c.publish()]),
-    (6, |c| vec![c.with(|c| Action::Read { protocol: c.protocol(), pick: c.pick() })]),
-    (6, |c| vec![c.with(|c| Action::Commit { protocol: c.protocol(), pick: c.pick() })]),
+    (6, |c| vec![c.read()]),
+    (6, |c| vec![c.commit()]),
     (4, |c| vec![c.on(Action::Poll)]),
     (6, |c| vec![c.on(Action::Lag)]),
     (8, |c| vec![c.take()]),
@@ -125,11 +170,24 @@ const PHRASES: &[(u32, Phrase)] = &[
     (2, |c| vec![c.delay(20)]),
     (2, |c| vec![c.delay(1_000), c.disruption()]),
     (4, |c| vec![c.disruption()]),
-    (1, |c| vec![c.on(Action::Compact)]),
+    (1, |c| vec![c.on(Action::Compact(None))]),
+    (1, |c| vec![c.with(|c| Action::Compact(Some(c.version()))), c.end()]),
+    (6, |c| vec![c.transact(), c.transact(), c.end(), c.read(), c.take()]),
+    (4, |c| vec![c.transact(), c.publish(), c.take(), c.on(Action::Poll), c.on(Action::Lag), c.end()]),
+    (3, |c| vec![c.transact(), c.disruption(), c.read(), c.end()]),
+    (2, |c| vec![c.transact(), c.end(), c.publish(), c.disruption()]),
+    (3, |c| vec![c.transact()]),
     (1, |c| vec![c.on(Action::Trim)]),
     (2, |c| vec![c.take(), c.purge(), c.take()]),
     (2, |c| vec![c.publish(), c.purge(), c.disruption()]),
     (3, |c| vec![c.with(|c| Action::AddPartition { protocol: c.protocol() })]),
+    (5, |c| vec![c.publish(), c.join(), c.on(Action::Lag)]),
+    (2, |c| vec![c.join(), c.disruption(), c.on(Action::Lag)]),
+    (2, |c| vec![c.commit(), c.with(|c| Action::DeleteOffset { pick: c.pick() }), c.on(Action::Poll)]),
+    (1, |c| vec![c.commit(), c.on(Action::DeleteGroup), c.on(Action::Lag)]),
+    (2, |c| vec![c.configure(false)]),
+    (1, |c| vec![c.publish_huge()]),
+    (2, |c| vec![c.configure(true), c.publish_huge(), c.take(), c.any_ack()]),
 ];
 
 pub(super) fn sequence(seed: u64) -> Vec<Operation> {
@@ -179,6 +237,48 @@ impl Choices {
         self.with(|c| Action::Publish { protocol: c.protocol(), samples, pick: c.pick() })
     }
 
+    fn publish_huge(&mut self) -> Operation {
+        let samples = vec![Sample(Key::None, Payload::Huge, Headers::None)];
+        self.with(|c| Action::Publish { protocol: c.protocol(), samples, pick: c.pick() })
+    }
+
+    fn version(&mut self) -> Version {
+        self.one_of(&[Version::One, Version::Two])
+    }
+
+    fn transact(&mut self) -> Operation {
+        let samples = (0..self.rng.random_range(1..=3)).map(|_| self.sample()).collect();
+        self.with(|c| Action::Transact { version: c.version(), samples, pick: c.pick() })
+    }
+
+    fn end(&mut self) -> Operation {
+        self.with(|c| {
+            Action::EndTransaction(c.one_of(&[
+                Ending::Commit,
+                Ending::Commit,
+                Ending::Abort,
+                Ending::Replace,
+            ]))
+        })
+    }
+
+    fn read(&mut self) -> Operation {
+        self.with(|c| Action::Read { protocol: c.protocol(), pick: c.pick() })
+    }
+
+    fn commit(&mut self) -> Operation {
+        self.with(|c| Action::Commit { protocol: c.protocol(), pick: c.pick() })
+    }
+
+    fn join(&mut self) -> Operation {
+        let all = [Membership::BrokerAssigned, Membership::ClientAssigned, Membership::Subscriber];
+        self.with(|c| Action::Join { membership: c.one_of(&all), pick: c.pick() })
+    }
+
+    fn configure(&mut self, allows_huge: bool) -> Operation {
+        self.with(|c| Action::Configure { incremental: c.rng.random(), allows_huge, pick: c.pick() })
+    }
+
     fn delay(&mut self, delay_ms: u64) -> Operation {
         self.with(|c| Action::Delay { sample: c.sample(), delay_ms, pick: c.pick() })
     }
@@ -214,7 +314,11 @@ impl Choices {
     }
 
     fn recreate(&mut self) -> Operation {
-        self.with(|c| Action::Recreate { protocol: c.protocol(), partitions: c.one_of(&[1, 2]) })
+        self.with(|c| Action::Recreate {
+            protocol: c.protocol(),
+            partitions: c.one_of(&[1, 2]),
+            murmur2: c.rng.random(),
+        })
     }
 
     fn disruption(&mut self) -> Operation {

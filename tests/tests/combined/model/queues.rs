@@ -48,6 +48,7 @@ impl Run {
         let (model, receipt) = (&mut self.topics[topic], job["receipt"].as_str().context("no receipt")?);
         ensure!(self.receipts.insert((topic, queue, receipt.to_owned())), "the receipt {receipt} is not new");
         model.deliver(queue, position, receipt, job["attempt"].as_u64().context("no attempt")?)?;
+        model.partitions[position.0].records[position.1].learn_time(job);
         model.record(position).check_http(job)?;
         let is_redriven = model.record(position).failed_in().map(|(origin, _)| origin == model.name);
         self.reach("a redriven job is delivered", is_redriven == Some(true));

@@ -40,6 +40,8 @@ pub(super) enum Payload {
     /// Valid UTF-8 that is too large for a batch once it is escaped.
     ManyZeros,
     MaximumSize,
+    /// A JSON string above 4 MiB, for a topic with a raised limit.
+    Huge,
 }
 
 impl Payload {
@@ -93,6 +95,7 @@ impl Sample {
             Payload::Binary => some(b"\xff\xfe\x00"),
             Payload::ManyZeros => Some(vec![0; 750_000]),
             Payload::MaximumSize => Some(vec![b'x'; RECORD_BYTES_MAX]),
+            Payload::Huge => Some(format!("\"{}\"", "x".repeat(ESCAPED_BYTES_MAX + 1)).into_bytes()),
         };
         let headers = match self.2 {
             Headers::None => vec![],
@@ -110,6 +113,17 @@ impl Sample {
     }
 }
 
+/// What an offset holds for readers of committed records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Visibility {
+    /// A record outside a transaction, or a committed one.
+    Visible,
+    /// A record of the open transaction.
+    Open,
+    /// An aborted record or a marker.
+    Hidden,
+}
+
 /// A record as both protocols must return it.
 #[derive(Clone, Debug)]
 pub(super) struct Expected {
@@ -118,17 +132,41 @@ pub(super) struct Expected {
     pub(super) http: Value,
     /// Only a record from a Kafka producer has a timestamp of its own.
     pub(super) origin: Protocol,
-    /// When the leader appended it; known from the first read.
+    /// When the leader appended it; 0 until the first read.
     pub(super) appended_ms: i64,
     /// Orders the records of all partitions.
     pub(super) sequence: usize,
     /// Whether compaction may remove it.
     pub(super) removable: bool,
+    pub(super) visibility: Visibility,
 }
 
 impl Expected {
     fn new(kafka: Record, http: Value, origin: Protocol) -> Self {
-        Self { kafka, http, origin, appended_ms: 0, sequence: 0, removable: false }
+        Self {
+            kafka,
+            http,
+            origin,
+            appended_ms: 0,
+            sequence: 0,
+            removable: false,
+            visibility: Visibility::Visible,
+        }
+    }
+
+    pub(super) fn marker() -> Self {
+        Self { visibility: Visibility::Hidden, ..Self::from_kafka(Record::default()) }
+    }
+
+    pub(super) fn is_visible(&self) -> bool {
+        self.visibility == Visibility::Visible
+    }
+
+    /// Takes the time of appending from a read, unless it is known.
+    pub(super) fn learn_time(&mut self, found: &Value) {
+        if self.appended_ms == 0 {
+            self.appended_ms = found["ts_ms"].as_i64().unwrap_or(-1);
+        }
     }
 
     fn from_kafka(kafka: Record) -> Self {
@@ -200,6 +238,10 @@ impl Expected {
         self.kafka.value.as_ref().is_some_and(|value| value.len() >= RECORD_BYTES_MAX)
     }
 
+    pub(super) fn is_huge(&self) -> bool {
+        self.kafka.value.as_ref().is_some_and(|value| value.len() > ESCAPED_BYTES_MAX)
+    }
+
     fn timestamp_ms(&self) -> i64 {
         if self.origin == Protocol::Kafka { self.kafka.timestamp_ms } else { self.appended_ms }
     }
@@ -214,12 +256,15 @@ impl Expected {
                 expected.to_string()
             );
         }
-        ensure!(found["ts_ms"] == self.appended_ms, "ts_ms is {}, not {}", found["ts_ms"], self.appended_ms);
+        // Compaction may remove a record from one replica before it is first read, and later from another.
+        let is_timely = self.appended_ms == 0 || found["ts_ms"] == self.appended_ms;
+        ensure!(is_timely, "ts_ms is {}, not {}", found["ts_ms"], self.appended_ms);
         Ok(())
     }
 
     pub(super) fn check_kafka(&self, found: Record) -> Result<()> {
-        let expected = Record { timestamp_ms: self.timestamp_ms(), ..self.kafka.clone() };
+        let timestamp_ms = if self.timestamp_ms() == 0 { found.timestamp_ms } else { self.timestamp_ms() };
+        let expected = Record { timestamp_ms, ..self.kafka.clone() };
         // The order of the dead-letter headers among themselves is not specified.
         let [found, expected] = [found, expected].map(|mut record| {
             record.headers.sort_by_key(|(name, _)| name.starts_with(DEAD_LETTER).then(|| name.clone()));

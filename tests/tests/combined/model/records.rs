@@ -1,4 +1,4 @@
-//! Publishing, reading and committing.
+//! Publishing and reading.
 
 use super::operation::Protocol;
 use super::record::{Expected, Sample};
@@ -8,7 +8,8 @@ use crate::caller::{items, until};
 use crate::kafka::Request;
 use anyhow::{Context, Result, ensure};
 use pubsub_core::kafka::Api;
-use pubsub_tests::kafka::batch::{Producer, decode, encode};
+use pubsub_tests::kafka::batch::{Producer, encode};
+use pubsub_tests::kafka::client::Client;
 use serde_json::{Value, json};
 
 impl Run {
@@ -31,25 +32,41 @@ impl Run {
             if batch.is_empty() {
                 continue;
             }
+            if self.is_refused(topic, protocol, partition, &batch).await? {
+                continue;
+            }
             let offset = match protocol {
                 Protocol::Http => self.publish_http(topic, partition, &batch).await?,
                 Protocol::Kafka => self.publish_kafka(topic, partition, &batch).await?,
             };
-            let end = self.topics[topic].partitions[partition].records.len();
-            ensure!(offset == end, "the batch for partition {partition} got offset {offset}, not {end}");
-            let found = self.read_http(topic, (partition, end), end + batch.len()).await?;
-            ensure!(
-                found.len() == batch.len(),
-                "{} records were published, {} read",
-                batch.len(),
-                found.len()
-            );
-            self.topics[topic].partitions[partition].inside_batches.extend(end + 1..end + batch.len());
-            for (record, found) in batch.into_iter().zip(&found) {
-                self.append(topic, record, found)?;
-            }
+            self.append_batch(topic, (partition, offset), batch)?;
+            self.read_first_time(topic, (partition, offset)).await?;
         }
         Ok(())
+    }
+
+    pub(super) fn append_batch(
+        &mut self,
+        topic: usize,
+        (partition, offset): Position,
+        batch: Vec<Expected>,
+    ) -> Result<()> {
+        let model = &mut self.topics[topic];
+        let end = model.partitions[partition].records.len();
+        ensure!(offset == end, "the batch for partition {partition} got offset {offset}, not {end}");
+        model.partitions[partition].inside_batches.extend(end + 1..end + batch.len());
+        batch.into_iter().for_each(|record| model.append(partition, record));
+        Ok(())
+    }
+
+    /// Reads what has become visible from a position on, and notes when it was appended.
+    pub(super) async fn read_first_time(&mut self, topic: usize, from: Position) -> Result<()> {
+        let found = self.read_http(topic, from, self.topics[topic].partitions[from.0].visible_end()).await?;
+        let offsets = self.check_records(topic, from, &found)?;
+        for (offset, found) in offsets.iter().zip(&found) {
+            self.topics[topic].partitions[from.0].records[*offset].learn_time(found);
+        }
+        self.check_end(topic, from, &offsets).await
     }
 
     async fn publish_http(&self, topic: usize, partition: usize, batch: &[Expected]) -> Result<usize> {
@@ -96,7 +113,7 @@ impl Run {
         self.read_http(topic, (partition, known), end.await?).await
     }
 
-    async fn kafka_end(&self, topic: usize, partition: usize) -> Result<usize> {
+    pub(super) async fn kafka_end(&self, topic: usize, partition: usize) -> Result<usize> {
         let response = self.kafka(Api::ListOffsets, &self.request(topic, partition)).await?;
         ensure!(response.code == 0, "ListOffsets returned error code {}", response.code);
         Ok(response.number.try_into()?)
@@ -110,7 +127,10 @@ impl Run {
         pick: usize,
     ) -> Result<()> {
         let record = self.sample(sample).over(Protocol::Http);
-        let (name, partition) = (&self.topics[topic].name, self.topics[topic].partition_for(&record, pick));
+        let partition = self.topics[topic].partition_for(&record, pick);
+        // The model could not tell how many copies arrive behind an open transaction.
+        self.commit_if_open_in(topic, partition).await?;
+        let name = &self.topics[topic].name;
         let operation = format!("POST /topics/{name}/publish?partition={partition}&delay_ms={delay_ms}");
         let response = self.caller.call(self.via, &operation, &record.http).await?;
         let due_ms = response["due_ms"].as_i64().context("no due_ms")?;
@@ -147,9 +167,8 @@ impl Run {
     /// Reads a partition from some offset on, and the dead letters of that partition.
     pub(super) async fn read_some(&self, topic: usize, protocol: Protocol, pick: usize) -> Result<()> {
         for topic in [topic, topic + TOPICS] {
-            let positions = self.topics[topic].positions();
-            if !positions.is_empty() {
-                self.read(topic, protocol, positions[pick % positions.len()]).await?;
+            if let Some(position) = self.topics[topic].pick(pick) {
+                self.read(topic, protocol, position).await?;
             }
         }
         Ok(())
@@ -174,27 +193,35 @@ impl Run {
         protocol: Protocol,
         (partition, from): Position,
     ) -> Result<()> {
-        let model = &self.topics[topic];
-        let (start, end) = (model.partitions[partition].start, model.partitions[partition].records.len());
         let offsets = match protocol {
             Protocol::Http => {
+                let end = self.topics[topic].partitions[partition].visible_end();
                 let found = self.read_http(topic, (partition, from), end).await?;
                 self.check_records(topic, (partition, from), &found)?
             }
-            Protocol::Kafka => self.read_kafka(topic, (partition, from), end).await?,
+            Protocol::Kafka => self.read_kafka(topic, (partition, from)).await?,
         };
-        // Nothing supersedes the last record.
-        let last = (from.max(start)..end).last();
+        self.check_end(topic, (partition, from), &offsets).await
+    }
+
+    /// Checks that a read reached the last visible record, which nothing supersedes, and that no record follows.
+    async fn check_end(&self, topic: usize, (partition, from): Position, offsets: &[usize]) -> Result<()> {
+        let (name, log) = (&self.topics[topic].name, &self.topics[topic].partitions[partition]);
+        let (last, end) = (log.visible().next_back(), log.visible_end());
         ensure!(
-            offsets.last() == last.as_ref(),
-            "{}/{partition} has {offsets:?} of {from}..{end}",
-            model.name
+            offsets.last().copied() == last.filter(|last| *last >= from),
+            "{name}/{partition} has {offsets:?} of {from}..{end}"
         );
+        if end < log.records.len() {
+            let path = format!("/topics/{name}/records?partition={partition}&from={}", last.unwrap_or(end));
+            let page = self.caller.get(self.via, &path).await?;
+            self.check_records(topic, (partition, last.unwrap_or(end)), items(&page["records"]))?;
+        }
         Ok(())
     }
 
     /// Compares consecutive records of one partition with the model, and returns their offsets.
-    fn check_records(&self, topic: usize, from: Position, found: &[Value]) -> Result<Vec<usize>> {
+    pub(super) fn check_records(&self, topic: usize, from: Position, found: &[Value]) -> Result<Vec<usize>> {
         let model = &self.topics[topic];
         let offsets = found.iter().map(|record| number(&record["offset"])).collect::<Result<Vec<_>>>()?;
         model.check_order(from, &offsets)?;
@@ -224,21 +251,25 @@ impl Run {
         Ok(all)
     }
 
-    async fn read_kafka(&self, topic: usize, from: Position, end: usize) -> Result<Vec<usize>> {
+    async fn read_kafka(&self, topic: usize, from: Position) -> Result<Vec<usize>> {
         let (model, mut next_broker) = (&self.topics[topic], self.brokers());
-        let (partition, mut next, mut all) = (from.0.try_into()?, i64::try_from(from.1)?, Vec::new());
-        until("the Kafka records", async || {
-            let mut connection = self.caller.connect(next_broker()).await?;
-            while next < end.try_into()? {
-                let (code, _, batches) = connection.fetch(&model.name, partition, next).await?;
-                let (records, after) = decode(batches)?;
-                ensure!(after > next, "{}/{partition} has nothing at {next}, error code {code}", model.name);
-                all.extend(records.into_iter().filter(|fetched| fetched.offset >= next));
-                next = after;
-            }
-            Ok(())
-        })
-        .await?;
+        let (partition, start, log) = (from.0.try_into()?, from.1.try_into()?, &model.partitions[from.0]);
+        let all = if log.records.iter().all(Expected::is_visible) {
+            until("the Kafka records", async || {
+                self.caller.connect(next_broker()).await?.records(&model.name, partition, start).await
+            })
+            .await?
+        } else {
+            let mut client = Client::new(self.caller.cluster.place(self.via).kafka, None);
+            let (all, found) = client.read_committed(&model.name, partition, start).await?;
+            let expected = log.stable_end();
+            ensure!(
+                found == i64::try_from(expected)?,
+                "the last stable offset of {}/{partition} is {found}, not {expected}",
+                model.name
+            );
+            all
+        };
         let offsets: Vec<usize> = all.iter().map(|fetched| fetched.offset.try_into().unwrap()).collect();
         model.check_order(from, &offsets)?;
         for (offset, fetched) in offsets.iter().zip(all) {
@@ -246,73 +277,5 @@ impl Run {
             checked.with_context(|| format!("{}/{partition}@{offset} over Kafka", model.name))?;
         }
         Ok(offsets)
-    }
-
-    pub(super) async fn commit(&mut self, topic: usize, protocol: Protocol, pick: usize) -> Result<()> {
-        let positions = self.topics[topic].positions();
-        let Some(&(partition, offset)) = positions.get(pick % positions.len().max(1)) else { return Ok(()) };
-        match protocol {
-            Protocol::Http => {
-                let name = &self.topics[topic].name;
-                let body =
-                    json!({"topic": name, "group_id": self.group, "partition": partition, "offset": offset});
-                self.caller.call(self.via, "POST /commit", &body).await?;
-            }
-            Protocol::Kafka => {
-                let request =
-                    Request { offset: i64::try_from(offset)? + 1, ..self.request(topic, partition) };
-                let code = self.kafka(Api::OffsetCommit, &request).await?.code;
-                ensure!(code == 0, "OffsetCommit returned error code {code}");
-            }
-        }
-        self.topics[topic].commits.insert(partition, offset + 1);
-        Ok(())
-    }
-
-    /// Polls as the only member of the consumer group, which must continue after the committed offsets.
-    pub(super) async fn poll(&self, topic: usize) -> Result<()> {
-        let (model, group) = (&self.topics[topic], &self.group);
-        let next = |partition| model.commits.get(&partition).copied().unwrap_or_default();
-        let is_behind = model.positions().into_iter().any(|(partition, offset)| offset >= next(partition));
-        let path = format!("/poll?topic={}&group_id={group}&consumer_id=one&timeout_ms=0", model.name);
-        let page = until("a poll returns records", async || {
-            let page = self.caller.get(self.via, &path).await?;
-            ensure!(!is_behind || !items(&page["records"]).is_empty(), "{page}");
-            Ok(page)
-        });
-        let page = page.await?;
-        for partition in 0..model.partitions.len() {
-            let found = items(&page["records"]).iter().filter(|record| record["partition"] == partition);
-            self.check_records(topic, (partition, next(partition)), &found.cloned().collect::<Vec<_>>())?;
-        }
-        let member = json!({"topic": model.name, "group_id": group, "consumer_id": "one"});
-        self.caller.call(self.via, "POST /unsubscribe", &member).await.map(drop)
-    }
-
-    /// Compares the consumer group's offsets and lag with the model.
-    pub(super) async fn check_commits(&self, topic: usize) -> Result<()> {
-        let model = &self.topics[topic];
-        for (partition, log) in model.partitions.iter().enumerate() {
-            let next = model.commits.get(&partition).copied();
-            let found = self.kafka(Api::OffsetFetch, &self.request(topic, partition)).await?;
-            let found = (found.code, usize::try_from(found.number).ok());
-            ensure!(
-                found == (0, next),
-                "OffsetFetch of {}/{partition} returned {found:?}, not {next:?}",
-                model.name
-            );
-            let Some(next) = next else { continue };
-            let lag = log.records.len() - next.max(log.start);
-            until(&format!("{}/{partition} has next offset {next} and lag {lag}", model.name), async || {
-                let group = self.caller.get(self.via, &format!("/groups/{}", self.group)).await?;
-                let expected = [json!(model.name), json!(partition), json!(next), json!(lag)];
-                let fields =
-                    |row: &Value| ["topic", "partition", "next_offset", "lag"].map(|name| row[name].clone());
-                ensure!(items(&group["partitions"]).iter().any(|row| fields(row) == expected), "{group}");
-                Ok(())
-            })
-            .await?;
-        }
-        Ok(())
     }
 }

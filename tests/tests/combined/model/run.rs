@@ -1,8 +1,9 @@
 //! One run of a sequence, with topics and groups of its own.
 
-use super::operation::{Action, Operation, Protocol};
+use super::operation::{Action, Ending, Operation, Protocol};
 use super::record::Expected;
 use super::state::{Queue, Topic};
+use super::transactions::Transaction;
 use crate::caller::{Caller, until};
 use crate::kafka::{RETRIABLE, Request, Response};
 use anyhow::{Result, ensure};
@@ -34,6 +35,7 @@ pub(super) struct Run {
     pub(super) group: String,
     /// The topic, partition and record of a delayed publish that may not have arrived yet.
     pub(super) delayed: Option<(usize, usize, Expected)>,
+    pub(super) transaction: Transaction,
     /// Every receipt so far, with its topic and queue.
     pub(super) receipts: BTreeSet<(usize, usize, String)>,
     pub(super) reached: BTreeSet<&'static str>,
@@ -66,6 +68,7 @@ impl Run {
             topics: ["topic0", "topic1", "topic0.dead", "topic1.dead"].map(topic),
             group: format!("{prefix}-readers"),
             delayed: None,
+            transaction: Transaction::default(),
             receipts: BTreeSet::new(),
             reached: BTreeSet::new(),
         }
@@ -73,7 +76,7 @@ impl Run {
 
     async fn set_up(&mut self) -> Result<()> {
         for topic in 0..TOPICS {
-            self.create(topic, Protocol::Http, 1 + topic).await?;
+            self.create(topic, Protocol::Http, 1 + topic, topic == 1).await?;
             let Topic { name, queues, .. } = &self.topics[topic];
             // No job times out during a run, however slow the machine is.
             let settings = json!({"topic": name, "max_attempts": ATTEMPTS_MAX, "ack_wait_ms": 3_600_000});
@@ -96,20 +99,32 @@ impl Run {
                 self.publish(topic, protocol, records, pick).await
             }
             Action::Delay { sample, delay_ms, pick } => self.delay(topic, sample, delay_ms, pick).await,
+            Action::Transact { version, ref samples, pick } => {
+                self.transact(topic, version, samples, pick).await
+            }
+            Action::EndTransaction(ending) => self.end_transaction(ending).await,
             Action::Read { protocol, pick } => self.read_some(topic, protocol, pick).await,
             Action::Commit { protocol, pick } => self.commit(topic, protocol, pick).await,
             Action::Poll => self.poll(topic).await,
+            Action::Join { membership, pick } => self.join(topic, membership, pick).await,
+            Action::DeleteOffset { pick } => self.delete_offset(topic, pick).await,
+            Action::DeleteGroup => self.delete_group().await,
             Action::Take { queue, max_records } => self.take(topic, queue, max_records).await,
             Action::Ack { queue, verdict, pick } => self.ack_one(topic, queue, verdict, pick).await,
             Action::AckExpired { queue } => self.ack_expired(topic, queue).await,
             Action::Reset { queue, to_latest } => self.reset(topic, queue, to_latest).await,
             Action::Republish { protocol, to } => self.republish(topic, protocol, to).await,
             Action::Lag => self.check_lag(topic).await,
-            Action::Compact => self.compact(topic).await,
+            Action::Configure { incremental, allows_huge, pick } => {
+                self.configure(topic, incremental, allows_huge, pick).await
+            }
+            Action::Compact(version) => self.compact(topic, version).await,
             Action::Trim => self.trim(topic).await,
             Action::Purge { pick } => self.purge(topic, pick).await,
             Action::AddPartition { protocol } => self.add_partition(topic, protocol).await,
-            Action::Recreate { protocol, partitions } => self.recreate(topic, protocol, partitions).await,
+            Action::Recreate { protocol, partitions, murmur2 } => {
+                self.recreate(topic, protocol, partitions, murmur2).await
+            }
             Action::Restart { kill } => self.restart(kill).await,
             Action::BackUpAndRestore => self.back_up_and_restore().await,
         }
@@ -118,6 +133,7 @@ impl Run {
     /// Finishes every job, and reads every record over both protocols.
     async fn finish(&mut self) -> Result<()> {
         self.await_delayed().await?;
+        self.end_transaction(Ending::Commit).await?;
         for topic in 0..TOPICS {
             self.check_lag(topic).await?;
             self.drain(topic, 0).await?;

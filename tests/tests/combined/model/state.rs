@@ -1,6 +1,6 @@
 //! The model: what a topic holds, what its consumer group has committed, and the state of each job in its queues.
 
-use super::record::Expected;
+use super::record::{Expected, Visibility};
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeMap;
 
@@ -13,8 +13,13 @@ pub(super) struct Topic {
     /// Empty while the topic does not exist.
     pub(super) partitions: Vec<Log>,
     pub(super) compact: bool,
-    /// The consumer group's next offset in each partition.
-    pub(super) commits: BTreeMap<usize, usize>,
+    pub(super) murmur2: bool,
+    /// Whether its record limit is raised.
+    pub(super) allows_huge: bool,
+    /// A Kafka setting that is only stored.
+    pub(super) segment_ms: Option<String>,
+    /// The consumer group's next offset in each partition, with its metadata.
+    pub(super) commits: BTreeMap<usize, (usize, String)>,
     pub(super) queues: [Queue; 2],
 }
 
@@ -41,6 +46,23 @@ pub(super) enum Job {
     InFlight { receipt: String, attempt: u64 },
     Waiting { next_attempt: u64 },
     Finished,
+}
+
+impl Log {
+    /// Returns the last stable offset.
+    pub(super) fn stable_end(&self) -> usize {
+        let end = self.records.len();
+        (self.start..end).find(|offset| self.records[*offset].visibility == Visibility::Open).unwrap_or(end)
+    }
+
+    /// Returns the offsets that readers of committed records get.
+    pub(super) fn visible(&self) -> impl DoubleEndedIterator<Item = usize> {
+        (self.start..self.stable_end()).filter(|offset| self.records[*offset].is_visible())
+    }
+
+    pub(super) fn visible_end(&self) -> usize {
+        self.visible().next_back().map_or(self.start, |last| last + 1)
+    }
 }
 
 impl Queue {
@@ -71,20 +93,39 @@ impl Topic {
         &self.partitions[partition].records[offset]
     }
 
-    /// Returns the positions that have not been deleted.
+    /// Returns the positions that are visible and have not been deleted.
     pub(super) fn positions(&self) -> Vec<Position> {
         let logs = self.partitions.iter().enumerate();
-        logs.flat_map(|(index, log)| (log.start..log.records.len()).map(move |offset| (index, offset)))
-            .collect()
+        logs.flat_map(|(index, log)| log.visible().map(move |offset| (index, offset))).collect()
     }
 
     /// Chooses a partition as a client would: by the key if there is one.
     pub(super) fn partition_for(&self, record: &Expected, pick: usize) -> usize {
-        record.kafka.key.as_ref().map_or(pick, Vec::len) % self.partitions.len()
+        let hash = match record.kafka.key.as_deref() {
+            None => pick,
+            Some(key) if !self.murmur2 => key.len(),
+            // The murmur2 hashes of the three keys, without their sign.
+            Some(b"") => 275_646_681,
+            Some(b"key") => 1_067_546_281,
+            Some(_) => 1_945_074_367,
+        };
+        hash % self.partitions.len()
+    }
+
+    /// Selects a position, if there is any.
+    pub(super) fn pick(&self, pick: usize) -> Option<Position> {
+        let positions = self.positions();
+        positions.get(pick % positions.len().max(1)).copied()
     }
 
     pub(super) fn append(&mut self, partition: usize, mut record: Expected) {
-        record.sequence = self.partitions.iter().map(|log| log.records.len()).sum();
+        record.sequence = self
+            .partitions
+            .iter()
+            .filter_map(|log| log.records.last())
+            .map(|last| last.sequence + 1)
+            .max()
+            .unwrap_or(0);
         self.partitions[partition].records.push(record);
         self.mark_removable();
     }
@@ -92,25 +133,29 @@ impl Topic {
     pub(super) fn mark_removable(&mut self) {
         for log in self.partitions.iter_mut().filter(|_| self.compact) {
             let mut newer = Vec::new();
-            for record in log.records.iter_mut().rev().filter(|record| record.kafka.key.is_some()) {
+            let stable_end = log.stable_end();
+            let stable = log.records[..stable_end].iter_mut().rev();
+            for record in stable.filter(|record| record.is_visible() && record.kafka.key.is_some()) {
                 record.removable = newer.contains(&record.kafka.key);
                 newer.push(record.kafka.key.clone());
             }
         }
     }
 
-    /// Checks that `offsets` are those of a partition from `from` on, without a gap that compaction does not explain.
+    /// Checks that `offsets` are those of a partition from `from` on, without a gap that compaction or a transaction does not explain.
     pub(super) fn check_order(&self, (partition, from): Position, offsets: &[usize]) -> Result<()> {
         let log = &self.partitions[partition];
         let mut next = from.max(log.start);
         for offset in offsets {
-            let is_known = (next..log.records.len()).contains(offset);
+            let is_known = (next..log.stable_end()).contains(offset) && log.records[*offset].is_visible();
             ensure!(
-                is_known && log.records[next..*offset].iter().all(|record| record.removable),
-                "{}/{partition} from {from} has the offsets {offsets:?}; the log is {}..{}",
+                is_known
+                    && log.records[next..*offset]
+                        .iter()
+                        .all(|record| record.removable || !record.is_visible()),
+                "{}/{partition} from {from} has the offsets {offsets:?}; the visible ones are {:?}",
                 self.name,
-                log.start,
-                log.records.len()
+                log.visible().collect::<Vec<_>>()
             );
             next = offset + 1;
         }
@@ -186,9 +231,13 @@ impl Topic {
     pub(super) fn queue_lag(&self, queue: usize) -> (usize, usize) {
         let jobs = &self.queues[queue].jobs;
         let least = self.unfinished(queue).into_iter().filter(|position| !self.record(*position).removable);
-        let greatest =
-            self.positions().into_iter().filter(|position| jobs.get(position) != Some(&Job::Finished));
-        (least.count(), greatest.count())
+        let greatest = self.partitions.iter().enumerate().map(|(partition, log)| {
+            let is_open = |offset: &usize| jobs.get(&(partition, *offset)) != Some(&Job::Finished);
+            // Markers and aborted records count only while their partition has a job left.
+            let has_jobs = log.visible().any(|offset| is_open(&offset));
+            (log.start..log.visible_end()).filter(|offset| has_jobs && is_open(offset)).count()
+        });
+        (least.count(), greatest.sum())
     }
 }
 

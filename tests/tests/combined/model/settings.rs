@@ -1,0 +1,95 @@
+//! Changes of topic settings, and the publishes that they forbid.
+
+use super::operation::Protocol;
+use super::record::Expected;
+use super::run::Run;
+use crate::caller::until;
+use crate::kafka::Request;
+use anyhow::{Result, ensure};
+use pubsub_core::kafka::Api;
+use pubsub_core::kafka::codec::Reader;
+use pubsub_tests::kafka::batch::encode;
+
+/// The raised record limit.
+pub(super) const HUGE_BYTES_MAX: usize = 5 << 20;
+const MESSAGE_TOO_LARGE: i16 = 10;
+
+impl Run {
+    /// With an odd `pick` the request does not name `segment.ms`, which only AlterConfigs then resets.
+    pub(super) async fn configure(
+        &mut self,
+        topic: usize,
+        incremental: bool,
+        allows_huge: bool,
+        pick: usize,
+    ) -> Result<()> {
+        let model = &self.topics[topic];
+        let segment_ms = pick.is_multiple_of(2).then(|| (60_000 + pick).to_string());
+        let mut settings = Vec::new();
+        settings.extend(segment_ms.clone().map(|value| ("segment.ms", Some(value))));
+        if allows_huge || incremental {
+            settings.push(("max.message.bytes", allows_huge.then(|| HUGE_BYTES_MAX.to_string())));
+        }
+        if model.compact && !incremental {
+            settings.push(("cleanup.policy", Some("compact".to_owned())));
+        }
+        let api = if incremental { Api::IncrementalAlterConfigs } else { Api::AlterConfigs };
+        until(&format!("{api:?}"), async || {
+            let mut kafka = self.caller.connect(self.via).await?;
+            let response = kafka.call(api, 0, |to| {
+                to.i32(1).i8(2).string(&model.name).list(&settings, |to, (name, value)| {
+                    to.string(name);
+                    if incremental {
+                        // The operation: 0 sets, 1 deletes.
+                        to.i8(value.is_none().into());
+                    }
+                    to.nullable_string(value.as_deref());
+                });
+                to.i8(0)
+            });
+            let response = response.await?;
+            let mut from = Reader::new(&response[8..], false);
+            let (code, message) = (from.i16()?, from.nullable_string()?);
+            ensure!(code == 0, "error code {code}: {message:?}");
+            Ok(())
+        })
+        .await?;
+        let model = &mut self.topics[topic];
+        model.allows_huge = allows_huge;
+        model.segment_ms = segment_ms.or(model.segment_ms.take().filter(|_| incremental));
+        self.await_metadata(topic).await
+    }
+
+    /// Returns whether a batch exceeds the topic's limit, after checking that the broker refuses it. With `murmur2`, the broker
+    /// must also refuse a key over HTTP in any partition but its own.
+    pub(super) async fn is_refused(
+        &mut self,
+        topic: usize,
+        protocol: Protocol,
+        partition: usize,
+        batch: &[Expected],
+    ) -> Result<bool> {
+        let (model, record) = (&self.topics[topic], &batch[0]);
+        let (is_too_large, other) =
+            (record.is_huge() && !model.allows_huge, (partition + 1) % model.partitions.len());
+        let is_misplaced = model.murmur2 && record.kafka.key.is_some() && other != partition;
+        match protocol {
+            Protocol::Http if is_too_large || is_misplaced => {
+                let operation = format!("POST /topics/{}/publish?partition={other}", model.name);
+                let response = self.caller.send(self.via, &operation, &record.http).await?;
+                ensure!(response.status == if is_too_large { 413 } else { 422 }, "{response}");
+                self.reach("murmur2 refuses a key in another partition", is_misplaced);
+            }
+            Protocol::Kafka if is_too_large => {
+                let batch = encode(std::slice::from_ref(&record.kafka), None);
+                let code = self
+                    .kafka(Api::Produce, &Request { batch, ..self.request(topic, partition) })
+                    .await?
+                    .code;
+                ensure!(code == MESSAGE_TOO_LARGE, "Produce above the limit returned error code {code}");
+            }
+            Protocol::Http | Protocol::Kafka => {}
+        }
+        Ok(is_too_large)
+    }
+}
