@@ -74,6 +74,7 @@ impl Follower {
                 again: self.wanted.commits == Commits::Manual,
                 instance: self.wanted.who.instance.clone(),
                 annotation: None,
+                transaction: None,
             };
             (partition, offset, self.service.group(request, until).await)
         };
