@@ -19,7 +19,7 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use uuid::Uuid;
 pub(super) use writer::Writer;
-use writer::{put_bytes, put_varint, write_batch};
+use writer::write_batch;
 
 /// The feature level from which on brokers keep Kafka's batches as they come.
 pub const KAFKA_LEVEL: u16 = 5;
@@ -464,6 +464,21 @@ fn take_record<'a>(rest: &mut &'a [u8]) -> Option<KafkaRecord<'a>> {
     let (delta, timestamp_delta, mut record) = take_start(rest)?;
     let (key, value) = (take_bytes(&mut record)?, take_bytes(&mut record)?);
     Some(KafkaRecord { delta, timestamp_delta, key, value, headers: Headers::parse(record)? })
+}
+
+fn put_varint(out: &mut Vec<u8>, number: i64) {
+    let mut rest = (number << 1 ^ number >> 63).cast_unsigned();
+    while rest > 0x7f {
+        out.push(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
+        rest >>= 7;
+    }
+    out.push(u8::try_from(rest).expect("seven bits"));
+}
+
+fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    let length = bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).expect("bounded by limits"));
+    put_varint(out, length);
+    out.extend_from_slice(bytes.unwrap_or_default());
 }
 
 #[cfg(test)]

@@ -1,23 +1,8 @@
 //! Encoding records as a Kafka batch.
 
-use super::{HEAD, KafkaRecord, headers, sign};
+use super::{HEAD, KafkaRecord, headers, put_bytes, put_varint, sign};
 use crate::record::{Batch, ValueKind};
 use bytes::{BufMut, Bytes, BytesMut};
-
-pub(super) fn put_varint(out: &mut Vec<u8>, number: i64) {
-    let mut rest = (number << 1 ^ number >> 63).cast_unsigned();
-    while rest > 0x7f {
-        out.push(u8::try_from(rest & 0x7f).expect("seven bits") | 0x80);
-        rest >>= 7;
-    }
-    out.push(u8::try_from(rest).expect("seven bits"));
-}
-
-pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let length = bytes.map_or(-1, |bytes| i64::try_from(bytes.len()).expect("bounded by limits"));
-    put_varint(out, length);
-    out.extend_from_slice(bytes.unwrap_or_default());
-}
 
 /// Writes a batch in Kafka's format, uncompressed and of no producer: who reads it asks for neither.
 pub(in crate::record) struct Writer {
