@@ -337,7 +337,9 @@ pub enum GroupError {
     #[error("the group does not exist")]
     NotFound,
     /// The group still has members.
-    #[error("the group still has members, or workers with records in flight")]
+    #[error(
+        "the group still has members, workers with records in flight, or producers with an open transaction"
+    )]
     NotEmpty,
     /// A group needs a consumer id.
     #[error("a consumer id is required with a group id")]

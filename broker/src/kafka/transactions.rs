@@ -115,7 +115,7 @@ impl Conversation {
             let outcome =
                 |result: Result<(), Refused>| result.err().map_or(Code::None, |why| code(&why, API, v));
             let codes = match service
-                .commit_all(&cx, &member, &all, Some(transactor(&sender, API, v, forward)))
+                .commit_in_transaction(&cx, transactor(&sender, API, v, forward), &member, &all)
                 .await
             {
                 Ok(results) => results.into_iter().map(outcome).collect(),

@@ -14,12 +14,12 @@ use crate::service::context::Context;
 use crate::service::coordinator::patience;
 use crate::service::error::ServiceError;
 use crate::service::topics::Topic;
-use crate::service::transactions::Transactor;
 use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed};
 use pubsub_core::group::coordinator::partition_of;
 use pubsub_core::group::kafka::{
     Annotation, Join, KAFKA_GROUPS_LEVEL, OFFSET_METADATA_BYTES_MAX, Operation, Outcome, Subscriptions,
 };
+use pubsub_core::group::transactions::InTransaction;
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, ConsumerId, GroupId, TopicName};
 use pubsub_core::wire::error::ErrorCode;
@@ -224,12 +224,19 @@ impl Service {
         cx: &Context,
         member: &Member,
         offsets: &[(&str, u32, i64, &Annotation)],
-        in_transaction: Option<Transactor<'_>>,
     ) -> Result<Vec<Result<(), Refused>>, Refused> {
-        let transaction = match in_transaction {
-            Some(by) => Some(self.verify_group(cx, by, &member.group).await?),
-            None => None,
-        };
+        self.commit_with(cx, member, offsets, None, true).await
+    }
+
+    /// As [`Service::commit_all`], perhaps in a verified transaction. Without `forward`, only this broker's coordinator is asked.
+    pub(super) async fn commit_with(
+        &self,
+        cx: &Context,
+        member: &Member,
+        offsets: &[(&str, u32, i64, &Annotation)],
+        transaction: Option<InTransaction>,
+        forward: bool,
+    ) -> Result<Vec<Result<(), Refused>>, Refused> {
         let group = authorized_group(cx, &member.group)?;
         let (mut results, mut allowed, mut annotations) = (Vec::new(), Vec::new(), Vec::new());
         let is_annotated = self.has_kafka_groups();
@@ -250,11 +257,10 @@ impl Service {
         let (consumer, generation) = (ConsumerId::try_from(member.name.as_str()).ok(), member.generation);
         let commit =
             Request::Commit { group, consumer, generation, offsets: allowed, annotations, transaction };
-        let committed =
-            match self.members.request_with(commit, in_transaction.is_none_or(|by| by.forward)).await {
-                Ok(Reply::Committed(committed)) => committed,
-                _ => vec![Err(GroupError::Unknown); results.len()],
-            };
+        let committed = match self.members.request_with(commit, forward).await {
+            Ok(Reply::Committed(committed)) => committed,
+            _ => vec![Err(GroupError::Unknown); results.len()],
+        };
         for (result, committed) in results.iter_mut().filter(|result| result.is_ok()).zip(committed) {
             *result = committed.map_err(Refused::from);
         }

@@ -9,7 +9,8 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::coordinator::patience;
 use crate::service::error::ServiceResult;
-use crate::service::members::{Refused, authorized_group, forbidden_as};
+use crate::service::members::{Member, Refused, authorized_group, forbidden_as};
+use pubsub_core::group::kafka::Annotation;
 use pubsub_core::group::transactions::{
     InTransaction, Operation, Outcome, Participants, TRANSACTIONS_LEVEL, TransactionError, TransactionalId,
 };
@@ -123,17 +124,19 @@ impl Service {
         Ok(verified)
     }
 
-    /// Checks with the coordinator that a group belongs to an open transaction, which the group's offsets are then committed in.
-    pub(super) async fn verify_group(
+    /// Commits a group's offsets in the open transaction, after checking with the coordinator that the group belongs to it.
+    pub(crate) async fn commit_in_transaction(
         &self,
         cx: &Context,
         by: Transactor<'_>,
-        group: &str,
-    ) -> Result<InTransaction, Refused> {
-        let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, group)?);
+        member: &Member,
+        offsets: &[(&str, u32, i64, &Annotation)],
+    ) -> Result<Vec<Result<(), Refused>>, Refused> {
+        let (id, group) = (authorized_id(cx, by.id)?, authorized_group(cx, &member.group)?);
         self.require_coordinator(&group, by.forward)?;
         let number = self.verify(id, by, Participants::of_group(group)).await?;
-        Ok(InTransaction { producer_id: by.producer.id, number })
+        let transaction = InTransaction { producer_id: by.producer.id, number };
+        self.commit_with(cx, member, offsets, Some(transaction), by.forward).await
     }
 
     /// Commits or aborts, and returns the producer id and epoch of the next transaction.

@@ -23,7 +23,7 @@ impl Conversation {
             let all: Vec<_> = flat(&places)
                 .map(|(name, partition, it)| (name, partition, it.next, &it.annotation))
                 .collect();
-            let codes = match service.commit_all(&cx, &member, &all, None).await {
+            let codes = match service.commit_all(&cx, &member, &all).await {
                 Ok(results) => results.into_iter().map(outcome).collect(),
                 Err(refused) => vec![member_code(&refused); all.len()],
             };
