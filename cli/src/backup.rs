@@ -117,6 +117,7 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     if manifest.version == FORMAT_STORED && !manifest.state_saved {
         state::save(&client, dir, &mut manifest).await.map_err(|failure| failure.hint(again()))?;
     }
+    warn_of_transactions(&client, &manifest).await;
     let bar = progress(args.quiet, None, "{spinner} {pos} records saved, {per_sec}, {elapsed}");
     let saved = save_all(&client, dir, &mut manifest, &bar).await;
     bar.finish_and_clear();
@@ -300,6 +301,20 @@ async fn leave_out_replaced(client: &Client, manifest: &mut Manifest) -> Result<
     });
     manifest.drop_lost_positions();
     Ok(())
+}
+
+/// Names the topics in which an open transaction may keep acknowledged records out of the backup.
+async fn warn_of_transactions(client: &Client, manifest: &Manifest) {
+    // Brokers of 0.2.0 have no such route, and no transactions.
+    let Ok(all) = client.admin().transactions(None).await else { return };
+    let open = all.transactions.iter().flat_map(|it| &it.topics).map(|it| &it.topic);
+    let open: std::collections::BTreeSet<_> = open.chain(all.hanging.iter().map(|it| &it.topic)).collect();
+    for topic in manifest.topics.iter().filter(|topic| open.contains(&topic.name)) {
+        say(&format!(
+            "[WARN] topic {} has an open transaction: while it stays open, the records behind it are not saved",
+            topic.name
+        ));
+    }
 }
 
 /// Prints what a backup lacks.

@@ -12,6 +12,8 @@ use pubsub_core::wire::transactions::{
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// More partitions of one topic are only counted in the table.
+const PARTITIONS_NAMED_MAX: usize = 4;
 
 const ABORT_EXAMPLES: &str = "\
 Examples:
@@ -127,7 +129,7 @@ fn abort_command(HangingTransaction { topic, partition, first_offset, .. }: &Han
 
 fn incomplete(all: &TransactionList) -> String {
     if all.transactions.is_empty() {
-        return "no transactions in progress".to_owned();
+        return "no transactions in progress, among those that you may see".to_owned();
     }
     let seconds = |ms: u64| format!("{:.1?}", Duration::from_millis(ms));
     let mut rows = table(&["transactional id", "state", "open for", "timeout", "partitions", "groups"]);
@@ -149,5 +151,8 @@ fn incomplete(all: &TransactionList) -> String {
 
 fn partitions(transaction: &TransactionDetail) -> String {
     let topics = transaction.topics.iter();
-    list(topics.flat_map(|it| it.partitions.iter().map(|partition| format!("{}/{partition}", it.topic))))
+    list(topics.map(|it| match it.partitions.len() {
+        count if count > PARTITIONS_NAMED_MAX => format!("{} ({count} partitions)", it.topic),
+        _ => list(it.partitions.iter().map(|partition| format!("{}/{partition}", it.topic))),
+    }))
 }

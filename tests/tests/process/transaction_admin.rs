@@ -100,6 +100,9 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
     await_metric(&cluster, &format!("pubsub_last_stable_offset{labels}"), &[1]).await;
     await_metric(&cluster, &format!("pubsub_last_stable_offset_lag{labels}"), &[2]).await;
     await_values(&topic, 3, &["before"]).await;
+    let backup = tempfile::tempdir().unwrap();
+    let (code, saved) = pubsub(&cluster.url(1), &["backup", backup.path().to_str().unwrap()]).await;
+    assert!(code == 0 && saved.contains(&format!("{} has an open transaction", topic.name)), "{saved}");
 
     let aborted = pubsub(&cluster.url(3), &["transaction", "abort", id]).await;
     assert_eq!(aborted, (0, format!("aborted the transaction of {id}")));
@@ -117,7 +120,10 @@ async fn an_open_transaction_is_listed_and_measured_and_its_abort_releases_reade
     }
     eventually("nothing is listed", DEADLINE, async || {
         let listed = pubsub(&cluster.url(1), &["transaction", "list"]).await;
-        ensure!(listed == (0, "no transactions in progress".to_owned()), "{listed:?}");
+        ensure!(
+            listed == (0, "no transactions in progress, among those that you may see".to_owned()),
+            "{listed:?}"
+        );
         Ok(())
     })
     .await;

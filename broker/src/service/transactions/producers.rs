@@ -70,6 +70,14 @@ impl Service {
         let open = self.open_transaction(at, producer).await?;
         let known = self.transactions(true).await?.into_iter().find(|(_, it)| it.producer.id == producer.id);
         match known.map(|(id, it)| (id, it.state, it.producer == producer)) {
+            Some((id, State::Ongoing, true)) if !cx.lists_transaction(id.as_str()) => {
+                // The usual refusal would name the id.
+                let detail = "aborting this transaction needs `manage` on its transactional id";
+                cx.audit_if_forbidden(ABORT, id.as_str(), async {
+                    Err(ServiceError::new(ErrorCode::Forbidden, detail))
+                })
+                .await
+            }
             Some((id, State::Ongoing, true)) => self.abort(cx, id.as_str(), Some(producer)).await.map(drop),
             Some((_, State::PrepareCommit, _)) => {
                 Err(ServiceError::new(ErrorCode::Conflict, "the transaction is being committed"))

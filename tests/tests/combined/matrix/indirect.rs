@@ -200,3 +200,16 @@ async fn no_grant_reaches_an_internal_topic() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_abort_does_not_name_the_transactional_id() {
+    at_every_role(async |world, via, mut fixture| {
+        fixture.begin_transaction(&world.admin).await?;
+        let manager = Account::create(world, &[("topics", &fixture.topic, ALL)]).await?.caller;
+        let place = json!({"topic": fixture.topic, "partition": 0, "first_offset": 2});
+        let refused = manager.send(via, "POST /admin/transactions/abort", &place).await?;
+        ensure!(refused.status == 403 && !refused.text().contains(&fixture.group), "{refused}");
+        Ok(())
+    })
+    .await;
+}
