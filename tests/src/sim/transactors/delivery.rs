@@ -68,6 +68,7 @@ pub(super) struct Writer {
 
 /// What reaches a broker.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "most messages are requests")]
 pub(crate) enum Message {
     Request(Ticket, GroupRequest),
     /// A batch, and the transaction that it was verified for or that it ends.
