@@ -29,7 +29,9 @@ fn survives(mix: &Scenario) {
     if only.as_ref().is_some_and(|name| name != mix.name) {
         return;
     }
-    let mixes = if only.is_some() { 1 } else { u64::try_from(MIXES.len()).unwrap() };
+    // A seed with transactions takes three times as long.
+    let cost = if mix.name.starts_with("transaction") { 3 } else { 1 };
+    let mixes = if only.is_some() { 1 } else { cost * u64::try_from(MIXES.len()).unwrap() };
     let seeds = setting("SIM_SEEDS").unwrap_or(if setting("SIM_SEED").is_some() { 1 } else { SEEDS });
     let share = seeds.div_ceil(mixes);
     let first = setting("SIM_SEED").unwrap_or(1);
