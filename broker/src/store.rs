@@ -288,7 +288,9 @@ impl Store {
         bytes_max: usize,
     ) -> Result<Vec<Batch>, StoreError> {
         debug_assert!(wanted.end <= view.last_stable(), "transactions beyond it are undecided");
-        self.reported(self.readers.read(partition, wanted, (bytes_max, Form::Plain), Some(view.clone())).await)
+        self.reported(
+            self.readers.read(partition, wanted, (bytes_max, Form::Plain), Some(view.clone())).await,
+        )
     }
 
     /// Has a batch repaired that a read found corrupt.

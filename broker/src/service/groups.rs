@@ -123,7 +123,9 @@ pub(crate) async fn commit(
         member_epoch: request.member_epoch,
         again: false,
         instance,
-        annotation: None, transaction: None };
+        annotation: None,
+        transaction: None,
+    };
     let GroupReply::Committed { offset: committed } = service.group(commit, patience()).await? else {
         return Err(unexpected_reply());
     };

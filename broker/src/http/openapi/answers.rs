@@ -23,7 +23,8 @@ const NODE_LOCAL: &[&str] = &[
 /// Routes that ask nobody for a name.
 const OPEN: &[&str] = &["/livez", "/readyz", "/docs", "/openapi.json"];
 /// Changes that pass no body on, because they take none.
-const WITHOUT_BODY: &[&str] = &["/groups/{group}", "/session", "/admin/transactions/{transactional_id}/abort"];
+const WITHOUT_BODY: &[&str] =
+    &["/groups/{group}", "/session", "/admin/transactions/{transactional_id}/abort"];
 
 /// Adds to each operation what follows from its kind.
 pub(super) fn complete(openapi: &mut OpenApi) {
