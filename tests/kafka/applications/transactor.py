@@ -27,28 +27,30 @@ def main(brokers: str, topic: str, transactional_id: str, group: str, timeout_ms
     consumer.close()
     for line in sys.stdin:
         try:
-            match line.split():
-                case ["init"]:
-                    producer = Producer({"bootstrap.servers": brokers, "reconnect.backoff.max.ms": 1_000, **settings})
-                    producer.init_transactions(TIMEOUT)
-                    # Otherwise the first record waits for a periodic lookup.
-                    producer.list_topics(topic, TIMEOUT)
-                case ["begin"]:
-                    producer.begin_transaction()
-                case ["send", partition, value]:
-                    producer.produce(topic, value, partition=int(partition))
-                case ["flush"]:
-                    if producer.flush(TIMEOUT):
-                        raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
-                case ["offsets", offset, *partitions]:
-                    offsets = [TopicPartition(topic, int(index), int(offset)) for index in partitions]
-                    producer.send_offsets_to_transaction(offsets, metadata, TIMEOUT)
-                case ["commit"]:
-                    producer.commit_transaction(TIMEOUT)
-                case ["abort"]:
-                    producer.abort_transaction(TIMEOUT)
-                case _:
-                    raise AssertionError(line)
+            command, *arguments = line.split()
+            if command == "init":
+                producer = Producer({"bootstrap.servers": brokers, "reconnect.backoff.max.ms": 1_000, **settings})
+                producer.init_transactions(TIMEOUT)
+                # Otherwise the first record waits for a periodic lookup.
+                producer.list_topics(topic, TIMEOUT)
+            elif command == "begin":
+                producer.begin_transaction()
+            elif command == "send":
+                partition, value = arguments
+                producer.produce(topic, value, partition=int(partition))
+            elif command == "flush":
+                if producer.flush(TIMEOUT):
+                    raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
+            elif command == "offsets":
+                offset, *partitions = arguments
+                offsets = [TopicPartition(topic, int(index), int(offset)) for index in partitions]
+                producer.send_offsets_to_transaction(offsets, metadata, TIMEOUT)
+            elif command == "commit":
+                producer.commit_transaction(TIMEOUT)
+            elif command == "abort":
+                producer.abort_transaction(TIMEOUT)
+            else:
+                raise AssertionError(line)
             print("ok", flush=True)
         except (KafkaException, SystemError) as error:
             # A fatal error that a callback reports is wrapped in a SystemError.
