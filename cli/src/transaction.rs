@@ -21,8 +21,8 @@ Examples:
   pubsub transaction abort --topic orders --partition 2 --first-offset 1500
 
 The transaction's records and offsets are discarded, as after its timeout, and its producer gets an error. A
-transaction that is already being committed cannot be aborted. Use the second form for a transaction that
-`pubsub transaction list` shows as hanging.";
+transaction that is already being committed cannot be aborted. Use the second form for a transaction that is
+listed as hanging.";
 
 /// Commands on the transactions of Kafka producers.
 #[derive(Debug, Subcommand)]
