@@ -112,9 +112,11 @@ const SHOWN_ELSEWHERE_OF: &[(&str, ErrorCode, &str, &str)] = &[
     ),
 ];
 
+const ABORT: &str = "POST /admin/transactions/{transactional_id}/abort";
+const ABORT_HANGING: &str = "POST /admin/transactions/abort";
 const RECOVER: &str = "POST /admin/brokers/{broker}/recover";
 
-/// Operations that only a larger cluster can do: which test shows that each succeeds.
+/// Operations that need a larger cluster or a Kafka client: which test shows that each succeeds.
 const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
     (
         "POST /admin/brokers/{broker}/drain",
@@ -130,6 +132,16 @@ const DONE_ELSEWHERE: &[(&str, &str, &str)] = &[
         "POST /admin/brokers/{broker}/found-anew",
         "tests/tests/process/cli.rs",
         "a_cluster_goes_on_with_the_one_volume_that_is_left",
+    ),
+    (
+        ABORT,
+        "tests/tests/process/transaction_admin.rs",
+        "an_abort_succeeds_only_if_the_transaction_ends_up_aborted",
+    ),
+    (
+        ABORT_HANGING,
+        "tests/tests/process/transaction_admin.rs",
+        "a_transaction_whose_marker_an_unclean_election_lost_is_listed_as_hanging_and_can_be_aborted",
     ),
 ];
 
@@ -575,6 +587,23 @@ impl World {
         ]
     }
 
+    fn transacting(&self) -> Vec<Case> {
+        let (list, topic) = ("GET /admin/transactions", self.topic.name.as_str());
+        let abort = |expected, topic: &str, partition: u32| {
+            let place = json!({"topic": topic, "partition": partition, "first_offset": 0});
+            self.case(ABORT_HANGING, expected, "/admin/transactions/abort", Some(place))
+        };
+        vec![
+            self.case(list, "200", "/admin/transactions", None),
+            self.case(list, "TOPIC_NOT_FOUND", "/admin/transactions?topic=no-such-topic", None),
+            self.case(ABORT, "CONFLICT", "/admin/transactions/unknown/abort", None),
+            abort("CONFLICT", topic, 0),
+            abort("PARTITION_NOT_FOUND", topic, 999),
+            abort("TOPIC_NOT_FOUND", "no-such-topic", 0),
+            abort("BODY_TOO_LARGE", &"x".repeat(BODY_BYTES_MAX), 0),
+        ]
+    }
+
     fn granting(&self) -> Vec<Case> {
         let name = unique("contract");
         let at = format!("/admin/grants/{name}");
@@ -750,6 +779,7 @@ async fn everything_described_is_shown() {
         world.grouping(),
         world.topics(),
         world.placing(),
+        world.transacting(),
         world.granting(),
         world.looking(),
     ];
@@ -832,6 +862,9 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
 fn good_body(operation: &Operation) -> Content {
     match (operation.method.as_str(), operation.path.rsplit('/').next()) {
         ("GET", _) => Content::default(),
+        _ if operation.name == ABORT_HANGING => {
+            Content::json(r#"{"topic":"t","partition":0,"first_offset":0}"#)
+        }
         ("PATCH", Some("{group}")) => Content::json(r#"{"topic":"t"}"#),
         (_, Some("take")) => Content::json(r#"{"topic":"t","group_id":"g"}"#),
         (_, Some("ack")) => Content::json(r#"{"topic":"t","group_id":"g","done":["0:0:1"]}"#),

@@ -72,12 +72,15 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
     );
 
     log.finish(&mut open, false, 11).await;
-    cluster.kill9(3);
-    cluster.wipe(3);
-    cluster.start_broker(3);
     assert!(cluster.sigterm(2).await.unwrap().success());
     cluster.start_broker(2);
     cluster.wait_ready().await;
+    log.topic.wait_isr(1, &[1, 2, 3]).await;
+    cluster.kill9(3);
+    cluster.wipe(3);
+    log.topic.wait_isr(1, &[1, 2]).await;
+    cluster.start_broker(3);
+    // It is ready only once it votes again, which this test does not need.
     log.topic.wait_isr(1, &[1, 2, 3]).await;
     log.await_records(&[2, 4, 8]).await;
     log.await_end(9).await;
