@@ -1,5 +1,6 @@
 # Chart settings. scripts/chart-readme.sh generates the table in README.md from the comment above each setting.
 # values.schema.json rejects settings that are not listed here, so a misspelled name is an error.
+# After a change here, `UPDATE_GOLDEN=1 make chart` updates the copy in files/defaults.yaml.
 
 # Overrides the chart name in object names.
 nameOverride: ""
@@ -48,6 +49,9 @@ broker:
   metricsMaxPartitions: null
   # Origins (CORS) whose web pages are allowed to read responses and make changes. ["*"] allows any origin.
   corsOrigins: []
+  # Additional environment variables, e.g. [{name: PUBSUB_PREEMPT, value: "false"}]. Variables that the chart sets are rejected,
+  # except PUBSUB_ZONE.
+  extraEnv: []
   # Compute resources of each broker.
   resources:
     # Resource requests.
@@ -60,6 +64,11 @@ broker:
     type: ClusterIP
     # Port of the Service.
     port: 8080
+    # appProtocol of the client port, here and in the headless Service, for service meshes and gateways. The port also carries TLS,
+    # so use tcp with a mesh that would otherwise assume plain HTTP.
+    appProtocol: ""
+    # Address ranges (CIDR) that are allowed to connect. Requires the type LoadBalancer. If empty, all addresses are allowed.
+    loadBalancerSourceRanges: []
     # Annotations of the Service.
     annotations: {}
   # Maximum time for stopping a broker, in seconds. A terminating broker keeps running until the cluster can do without it. The
@@ -71,7 +80,8 @@ broker:
   # Seconds that a broker must be ready before a rolling update continues. A broker is ready once its replicas are in sync, or
   # have made no progress for ten minutes. A voter whose volume was replaced must also have regained its vote.
   minReadySeconds: 10
-  # Allow an upgrade while some brokers are not ready. Set this if the purpose of the upgrade is to repair those brokers.
+  # Allow one upgrade while some brokers are not ready, in order to repair them. If the previous upgrade also had true, give the
+  # revision number of the new upgrade instead, which the error message shows.
   upgradeWhileMissing: false
   # Limits how many brokers can be evicted at the same time.
   podDisruptionBudget:
@@ -99,6 +109,19 @@ broker:
     # Annotations of the service account.
     annotations: {}
 
+# An Ingress for the HTTP API and the console. It does not carry the Kafka protocol.
+ingress:
+  # Create the Ingress.
+  enabled: false
+  # Ingress class. Defaults to the cluster's default class.
+  className: ""
+  # Host names, e.g. [pubsub.example.com]. At least one is required.
+  hosts: []
+  # Name of a Secret with the certificate that the ingress controller presents for these hosts.
+  tlsSecret: ""
+  # Annotations of the Ingress.
+  annotations: {}
+
 # The volume of each broker.
 persistence:
   # Store records on persistent volumes.
@@ -118,6 +141,10 @@ persistence:
 discovery:
   # Log filter.
   log: info
+  # Additional environment variables. Variables that the chart sets are rejected.
+  extraEnv: []
+  # appProtocol of the Service's port. The port also carries TLS, so use tcp with a mesh that would otherwise assume plain HTTP.
+  appProtocol: ""
   # Compute resources.
   resources:
     # Resource requests.
@@ -159,6 +186,8 @@ operator:
     deadline: 5m
   # Log filter.
   log: info
+  # Additional environment variables. Variables that the chart sets are rejected.
+  extraEnv: []
   # Compute resources.
   resources:
     # Resource requests.
@@ -220,7 +249,7 @@ tls:
     kind: Issuer
     # API group of the issuer.
     group: cert-manager.io
-  # Additional host names for a generated or issued certificate.
+  # Additional host names for a generated or issued certificate. Adding a name renews the certificate with the same CA.
   names: []
 
 # The Kafka protocol.
@@ -229,6 +258,8 @@ kafka:
   enabled: false
   # Create a missing topic when a Kafka client that may manage it asks for its metadata.
   autoCreateTopics: false
+  # appProtocol of the Kafka ports in all Services, e.g. tcp.
+  appProtocol: ""
   # A separate Service, whose name ends in -kafka, for clients that can reach only one address, such as those outside the cluster.
   outside:
     # Create this Service, on port 9095.
@@ -241,6 +272,8 @@ kafka:
       type: ClusterIP
       # Node port, which must match the port in kafka.outside.address. With null, Kubernetes chooses one.
       nodePort: null
+      # Address ranges (CIDR) that are allowed to connect. Requires the type LoadBalancer. If empty, all addresses are allowed.
+      loadBalancerSourceRanges: []
       # Annotations of the Service.
       annotations: {}
 
@@ -267,7 +300,8 @@ networkPolicy:
   # allowed.
   clientsFrom: []
   # NetworkPolicy peers that are allowed to scrape metrics. If this is empty and metrics.serviceMonitor.enabled is set, everyone is
-  # allowed. If neither is set, only the brokers can be scraped, and only by peers that are allowed to use the client port.
+  # allowed. If neither is set, only the brokers can be scraped, and only by peers that are allowed to use the client port. This
+  # setting opens the metrics ports of the brokers and the operator, and discovery's only port, which also lists the brokers.
   metricsFrom: []
 
 # Prometheus and Grafana integration.

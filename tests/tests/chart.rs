@@ -5,10 +5,14 @@
 
 #[path = "chart/alerts.rs"]
 mod alerts;
+#[path = "chart/defaults.rs"]
+mod defaults;
 #[path = "chart/helm.rs"]
 mod helm;
 #[path = "chart/installed.rs"]
 mod installed;
+#[path = "chart/network.rs"]
+mod network;
 #[path = "chart/objects.rs"]
 mod objects;
 #[path = "chart/placement.rs"]
@@ -139,6 +143,38 @@ fn what_can_not_be_right_is_refused_with_a_sentence_that_helps() {
         cases.iter().filter_map(wrong).collect(),
         "these settings must be refused, and why must be said",
     );
+}
+
+#[test]
+fn invalid_variables_ranges_and_ingresses_are_refused() {
+    for (setting, expected) in [
+        ("broker.extraEnv[0].name=PUBSUB_AUTH", "broker.extraEnv sets PUBSUB_AUTH, which is already set"),
+        ("discovery.extraEnv[0].name=PUBSUB_LOG", "discovery.extraEnv sets PUBSUB_LOG"),
+        ("operator.extraEnv[0].name=A,operator.extraEnv[1].name=A", "operator.extraEnv sets A"),
+        ("broker.extraEnv[0].name=A,broker.extraEnv[0].value=1", "got number, want string"),
+        ("broker.service.loadBalancerSourceRanges={192.0.2.1}", "'192.0.2.1' does not match pattern"),
+        ("ingress.enabled=true", "ingress.hosts is empty"),
+        ("ingress.hosts={https://a.example}", "does not match pattern"),
+    ] {
+        let said = refused(&["--set", setting]);
+        assert!(said.contains(expected), "{setting}: {said}");
+    }
+}
+
+#[test]
+fn extra_variables_follow_those_of_the_chart() {
+    let extra = [
+        json!({"name": "A", "value": "$(PUBSUB_LOG)"}),
+        json!({"name": "B", "valueFrom": {"secretKeyRef": {"name": "own", "key": "b"}}}),
+    ];
+    for component in ["broker", "discovery", "operator"] {
+        let setting = format!("{component}.extraEnv={}", json!(extra));
+        let objects = objects::parse(&render(&["--set-json", &setting, "--no-hooks"]));
+        for (object, pod) in pods(&objects) {
+            let env = pod["containers"][0]["env"].as_array().unwrap();
+            assert_eq!(env.ends_with(&extra), object.name().ends_with(component), "{component}: {object}");
+        }
+    }
 }
 
 #[test]

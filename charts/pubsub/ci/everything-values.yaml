@@ -17,9 +17,13 @@ broker:
   groupExpiry: 30d
   metricsMaxPartitions: 0
   corsOrigins: ["https://a.example", "https://b.example"]
+  extraEnv:
+    - {name: PUBSUB_PREEMPT, value: "false"}
   service:
     type: LoadBalancer
     port: 80
+    appProtocol: tcp
+    loadBalancerSourceRanges: [192.0.2.0/24]
     annotations:
       example.com/internal: "true"
   podDisruptionBudget:
@@ -45,6 +49,13 @@ broker:
   serviceAccount:
     annotations:
       example.com/role: broker
+ingress:
+  enabled: true
+  className: internal
+  hosts: [pubsub.example.com, "*.pubsub.example.com"]
+  tlsSecret: public
+  annotations:
+    example.com/buffering: "off"
 persistence:
   size: 100Gi
   storageClass: fast
@@ -52,6 +63,7 @@ persistence:
   annotations:
     example.com/backup: "true"
 discovery:
+  appProtocol: tcp
   nodeSelector:
     pool: brokers
   tolerations:
@@ -87,6 +99,7 @@ metrics:
 kafka:
   enabled: true
   autoCreateTopics: true
+  appProtocol: tcp
   outside:
     enabled: true
     address: kafka.example.com:30095

@@ -53,8 +53,14 @@
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- $there := int .spec.replicas -}}
 {{- $ready := int (dig "status" "readyReplicas" 0 .) -}}
-{{- if and (gt $ready 0) (lt $ready $there) (gt (int $.Values.broker.replicaCount) 0) (not $.Values.broker.upgradeWhileMissing) -}}
-{{- fail (printf "%d of the %d brokers of %s are ready, and an upgrade would stop more of them: wait until all are ready (kubectl -n %s get pods), or set broker.upgradeWhileMissing=true if this upgrade repairs them" $ready $there $name $.Release.Namespace) -}}
+{{- /* Helm carries values over to later upgrades, so the permission expires: true counts only if the previous upgrade did not have
+it, and a number counts only for that revision. */ -}}
+{{- $given := $.Values.broker.upgradeWhileMissing | default false -}}
+{{- $used := hasKey (dig "metadata" "annotations" dict .) "pubsub.dev/upgrade-while-missing" -}}
+{{- $allowed := kindIs "bool" $given | ternary (and $given (not $used)) (eq (int $given) $.Release.Revision) -}}
+{{- if and (gt $ready 0) (lt $ready $there) (gt (int $.Values.broker.replicaCount) 0) (not $allowed) -}}
+{{- $again := printf "%d (the revision of this upgrade; true applies to one upgrade only, and an earlier one used it)" $.Release.Revision -}}
+{{- fail (printf "%d of the %d brokers of %s are ready, and an upgrade would stop more of them: wait until all are ready (kubectl -n %s get pods), or set broker.upgradeWhileMissing=%s if this upgrade repairs them" $ready $there $name $.Release.Namespace (ternary $again "true" $used)) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -130,8 +136,16 @@
 {{- include "pubsub.checkClaims" . -}}
 {{- include "pubsub.checkReady" . -}}
 {{- include "pubsub.checkOperators" . -}}
-{{- if and (.Values.tls).only (not (.Values.tls).enabled) -}}
+{{- if and .Values.tls.only (not .Values.tls.enabled) -}}
 {{- fail "tls.only is true, but tls.enabled is not: no client could connect" -}}
+{{- end -}}
+{{- range $setting, $service := dict "broker.service" .Values.broker.service "kafka.outside.service" .Values.kafka.outside.service -}}
+{{- if and $service.loadBalancerSourceRanges (ne (toString $service.type) "LoadBalancer") -}}
+{{- fail (printf "%s.loadBalancerSourceRanges is set, but only a load balancer enforces it: set %s.type=LoadBalancer, or remove the ranges" $setting $setting) -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.ingress.enabled (not .Values.ingress.hosts) -}}
+{{- fail "ingress.enabled is true, but ingress.hosts is empty: list the host names that clients use" -}}
 {{- end -}}
 {{- if and .Values.metrics.prometheusRule.enabled (not .Values.metrics.serviceMonitor.enabled) -}}
 {{- fail "metrics.prometheusRule.enabled is true, but the metrics are not scraped, so some alerts would fire permanently: set metrics.serviceMonitor.enabled=true too" -}}

@@ -45,12 +45,21 @@ http://{{ include "pubsub.discovery" . }}.{{ include "pubsub.domain" (dict "root
 {{- end -}}
 
 {{- define "pubsub.clientUrl" -}}
-{{ if (.Values.tls).only }}https{{ else }}http{{ end }}://{{ include "pubsub.fullname" . }}.{{ include "pubsub.domain" (dict "root" .) }}:{{ .Values.broker.service.port }}
+{{ if .Values.tls.only }}https{{ else }}http{{ end }}://{{ include "pubsub.fullname" . }}.{{ include "pubsub.domain" (dict "root" .) }}:{{ .Values.broker.service.port }}
 {{- end -}}
 
 {{/* Where one broker is reached. Takes root and pod, a pod's name. */}}
 {{- define "pubsub.podUrl" -}}
 http://{{ .pod }}.{{ include "pubsub.broker" .root }}.{{ include "pubsub.domain" . }}:8080
+{{- end -}}
+
+{{- define "pubsub.loopback" -}}
+{{ eq .Values.listenAddress "::" | ternary "[::1]" "127.0.0.1" }}
+{{- end -}}
+
+{{/* The end of a Service port in flow style. Takes the protocol, which may be empty. */}}
+{{- define "pubsub.appProtocol" -}}
+{{ with . }}, appProtocol: {{ quote . }}{{ end }}
 {{- end -}}
 
 {{- define "pubsub.image" -}}
@@ -89,6 +98,15 @@ this account, but one that the install is to create: who may do that may also lo
 {{- end -}}
 {{- end -}}
 {{ toYaml (concat (list (include "pubsub.fullname" .)) $names .Values.tls.names | uniq) }}
+{{- end -}}
+
+{{/* Whether a PEM certificate is valid for a host name; empty if not. Takes certificate and name. Helm cannot parse certificates, so
+this searches the DER bytes for a dNSName: the tag 0x82, the length, the name. Templates cannot write a length above 127 as one byte. */}}
+{{- define "pubsub.certificateCovers" -}}
+{{- $der := regexReplaceAll "(?s)^.*?-----BEGIN CERTIFICATE-----|\\s" (splitList "-----END" .certificate | first) "" | b64dec -}}
+{{- range list .name (regexReplaceAll "^[^.]+" .name "*") -}}
+{{- if contains (lt (len .) 128 | ternary (printf "\x82%c%s" (len .) .) .) $der -}}true{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{- define "pubsub.clusterSecret" -}}

@@ -55,7 +55,7 @@ dnsConfig:
 {{- define "pubsub.secretEnv" -}}
 - name: PUBSUB_CLUSTER_SECRET
   valueFrom: {secretKeyRef: {name: {{ include "pubsub.clusterSecret" . }}, key: cluster-secret}}
-{{- if (.Values.tls).only }}
+{{- if .Values.tls.only }}
 - {name: PUBSUB_TLS_ONLY, value: "true"}
 {{- end }}
 {{- end -}}
@@ -65,4 +65,21 @@ dnsConfig:
 {{ include "pubsub.secretEnv" . }}
 - name: PUBSUB_CLUSTER_SECRET_OTHER
   valueFrom: {secretKeyRef: {name: {{ include "pubsub.clusterSecret" . }}, key: cluster-secret-other, optional: true}}
+{{- end -}}
+
+{{/* A container's variables: those of the chart, then the component's extraEnv. Takes root, component and own, which is YAML text.
+Server-side apply rejects a name that occurs twice, and client-side apply would silently override the chart's setting. */}}
+{{- define "pubsub.env" -}}
+{{- $extra := (get .root.Values .component).extraEnv -}}
+{{- $seen := dict -}}
+{{- range concat (fromYamlArray .own) $extra -}}
+{{- if hasKey $seen .name -}}
+{{- fail (printf "%s.extraEnv sets %s, which is already set by the chart or by an earlier entry: remove the entry, and use the chart's setting for that variable" $.component .name) -}}
+{{- end -}}
+{{- $_ := set $seen .name true -}}
+{{- end -}}
+{{ .own }}
+{{- with $extra }}
+{{ toYaml . }}
+{{- end }}
 {{- end -}}

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.crds.install -}}
 {{- range .Files.Get "files/crd.yaml" | splitList "\n---\n" }}
 {{- $crd := fromYaml . }}

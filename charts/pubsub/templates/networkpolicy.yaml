@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.networkPolicy.enabled -}}
 {{- $broker := dict "root" . "component" "broker" -}}
 {{- $discovery := dict "root" . "component" "discovery" -}}
@@ -21,7 +22,7 @@ spec:
         - podSelector:
             matchLabels: {{- include "pubsub.selector" $discovery | nindent 14 }}
     # The API. It can't be told apart from managing topics.
-    - ports: [{port: http}, {port: metrics}{{ if (.Values.kafka).enabled }}, {port: kafka}{{ end }}{{ if ((.Values.kafka).outside).enabled }}, {port: kafka-outside}{{ end }}]
+    - ports: [{port: http}, {port: metrics}{{ if .Values.kafka.enabled }}, {port: kafka}{{ end }}{{ if .Values.kafka.outside.enabled }}, {port: kafka-outside}{{ end }}]
       {{- with .Values.networkPolicy.clientsFrom }}
       from:
         # Brokers pass requests on, the operator manages topics, and tests do as clients do.
@@ -29,7 +30,7 @@ spec:
         - podSelector:
             matchLabels: {{- include "pubsub.selector" (dict "root" $ "component" .) | nindent 14 }}
         {{- end }}
-        {{- toYaml (concat . $.Values.networkPolicy.metricsFrom) | nindent 8 }}
+        {{- toYaml . | nindent 8 }}
       {{- end }}
     {{- if $scraped }}
     - ports: [{port: metrics}]
@@ -54,6 +55,7 @@ spec:
         - podSelector:
             matchLabels: {{- include "pubsub.selector" $broker | nindent 14 }}
     {{- if $scraped }}
+    # Discovery has one port. Besides metrics it serves the list of brokers; a registration needs the cluster secret.
     - ports: [{port: http}]
       {{- with .Values.networkPolicy.metricsFrom }}
       from: {{- toYaml . | nindent 8 }}

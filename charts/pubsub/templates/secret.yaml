@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if not .Values.auth.existingSecret -}}
 {{- $name := include "pubsub.clusterSecret" . -}}
 {{- $known := lookup "v1" "Secret" .Release.Namespace $name -}}

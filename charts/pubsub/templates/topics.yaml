@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- /* Helm refuses objects of a kind that the cluster does not know yet, so that the very first install can't bring both. */}}
 {{- if or (not .Values.crds.install) (.Capabilities.APIVersions.Has "pubsub.dev/v1alpha1/Topic") }}
 {{- range .Values.topics }}

@@ -57,9 +57,6 @@ spec:
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: team-a
-        - namespaceSelector:
-            matchLabels:
-              kubernetes.io/metadata.name: monitoring
     - ports: [{port: metrics}]
       from:
         - namespaceSelector:
@@ -96,6 +93,7 @@ spec:
               app.kubernetes.io/name: pubsub
               app.kubernetes.io/instance: pubsub
               app.kubernetes.io/component: broker
+    # Discovery has one port. Besides metrics it serves the list of brokers; a registration needs the cluster secret.
     - ports: [{port: http}]
       from:
         - namespaceSelector:
@@ -1228,6 +1226,7 @@ spec:
     - name: kafka-outside
       port: 9095
       targetPort: kafka-outside
+      appProtocol: "tcp"
       nodePort: 30095
 ---
 # Source: pubsub/templates/broker/services.yaml
@@ -1254,10 +1253,10 @@ spec:
     app.kubernetes.io/instance: pubsub
     app.kubernetes.io/component: broker
   ports:
-    - {name: http, port: 8080, targetPort: http}
+    - {name: http, port: 8080, targetPort: http, appProtocol: "tcp"}
     - {name: metrics, port: 8090, targetPort: metrics}
     - {name: peer, port: 5000, targetPort: peer}
-    - {name: kafka, port: 9092, targetPort: kafka}
+    - {name: kafka, port: 9092, targetPort: kafka, appProtocol: "tcp"}
 ---
 # Source: pubsub/templates/broker/services.yaml
 # What clients use: any broker answers any request.
@@ -1279,13 +1278,15 @@ metadata:
     example.com/internal: "true"
 spec:
   type: LoadBalancer
+  loadBalancerSourceRanges:
+    - 192.0.2.0/24
   selector:
     app.kubernetes.io/name: pubsub
     app.kubernetes.io/instance: pubsub
     app.kubernetes.io/component: broker
   ports:
-    - {name: http, port: 80, targetPort: http}
-    - {name: kafka, port: 9092, targetPort: kafka}
+    - {name: http, port: 80, targetPort: http, appProtocol: "tcp"}
+    - {name: kafka, port: 9092, targetPort: kafka, appProtocol: "tcp"}
 ---
 # Source: pubsub/templates/discovery/service.yaml
 apiVersion: v1
@@ -1308,7 +1309,7 @@ spec:
     app.kubernetes.io/instance: pubsub
     app.kubernetes.io/component: discovery
   ports:
-    - {name: http, port: 9090, targetPort: http}
+    - {name: http, port: 9090, targetPort: http, appProtocol: "tcp"}
 ---
 # Source: pubsub/templates/operator/service.yaml
 # For Prometheus alone.
@@ -1622,6 +1623,8 @@ spec:
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret}}
             - name: PUBSUB_CLUSTER_SECRET_OTHER
               valueFrom: {secretKeyRef: {name: cluster, key: cluster-secret-other, optional: true}}
+            - name: PUBSUB_PREEMPT
+              value: "false"
           ports:
             - {name: http, containerPort: 8080}
             - {name: metrics, containerPort: 8090}
@@ -1692,6 +1695,46 @@ spec:
         accessModes: [ReadWriteOncePod]
         storageClassName: fast
         resources: {requests: {storage: 100Gi}}
+---
+# Source: pubsub/templates/broker/ingress.yaml
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: events
+  namespace: "pubsub"
+  labels:
+    app.kubernetes.io/component: client
+    app.kubernetes.io/instance: pubsub
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: pubsub
+    app.kubernetes.io/part-of: pubsub
+    app.kubernetes.io/version: 0.3.0
+    helm.sh/chart: pubsub-0.3.0
+    team: streaming
+  annotations:
+    example.com/buffering: "off"
+spec:
+  ingressClassName: "internal"
+  tls:
+    - secretName: "public"
+      hosts:
+        - pubsub.example.com
+        - '*.pubsub.example.com'
+  rules:
+    - host: "pubsub.example.com"
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service: {name: events, port: {name: http}}
+    - host: "*.pubsub.example.com"
+      http:
+        paths:
+          - path: /
+            pathType: Prefix
+            backend:
+              service: {name: events, port: {name: http}}
 ---
 # Source: pubsub/templates/tls.yaml
 apiVersion: cert-manager.io/v1

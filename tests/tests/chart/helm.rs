@@ -43,7 +43,27 @@ fn template(chart: &str, args: &[&str]) -> Output {
 
 /// Returns what the chart renders.
 pub(crate) fn render(args: &[&str]) -> String {
-    let output = template("charts/pubsub", args);
+    render_chart("charts/pubsub", args)
+}
+
+/// Returns what the chart renders with other defaults, which is how `helm upgrade --reuse-values` works.
+pub(crate) fn render_reusing(defaults: &str, args: &[&str]) -> String {
+    let copy = copy();
+    let chart = copy.path().join("pubsub");
+    fs::write(chart.join("values.yaml"), defaults).unwrap();
+    render_chart(chart.to_str().unwrap(), args)
+}
+
+/// Returns a directory with a copy of the chart in `pubsub`.
+fn copy() -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    let copied = Command::new("cp").arg("-r").arg(root().join("charts/pubsub")).arg(copy.path()).status();
+    assert!(copied.unwrap().success());
+    copy
+}
+
+fn render_chart(chart: &str, args: &[&str]) -> String {
+    let output = template(chart, args);
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }
@@ -60,9 +80,7 @@ pub(crate) fn refused(args: &[&str]) -> String {
 /// Returns what a person reads after an install. Helm shows it only to those who install, so it is rendered by way of a copy
 /// of the chart in which it is part of an object.
 pub(crate) fn notes(args: &[&str]) -> String {
-    let copy = tempfile::tempdir().unwrap();
-    let copied = Command::new("cp").arg("-r").arg(root().join("charts/pubsub")).arg(copy.path()).status();
-    assert!(copied.unwrap().success());
+    let copy = copy();
     let chart = copy.path().join("pubsub");
     fs::rename(chart.join("templates/NOTES.txt"), chart.join("NOTES.tpl")).unwrap();
     let object = "kind: Notes\ntext: |\n  {{- tpl (.Files.Get \"NOTES.tpl\") . | nindent 2 }}\n";

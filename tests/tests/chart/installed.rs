@@ -2,8 +2,11 @@
 
 use crate::helm::{KUBERNETES, helm};
 use crate::objects::{self, Object};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use pubsub_tests::apiserver::ApiServer;
-use serde_json::json;
+use serde_json::{Value, json};
+use std::process::Command;
 
 /// The namespace of one test, with releases in it.
 struct Place {
@@ -40,6 +43,85 @@ impl Place {
         let list = json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string();
         self.server.kubectl_with(&["apply", "-f", "-"], &list).await.unwrap();
     }
+
+    /// Stores the Secrets of a release with a generated certificate, and returns the data of the one that brokers mount.
+    async fn certificate(&self, names: &str) -> Value {
+        let objects = self.upgrade("pubsub", &format!("tls.enabled=true,tls.names={{{names}}}")).unwrap();
+        for secret in objects.iter().filter(|object| object.kind() == "Secret") {
+            self.server.kubectl_with(&["apply", "-f", "-"], &secret.value.to_string()).await.unwrap();
+        }
+        objects.iter().find(|object| object.name() == "pubsub-tls").unwrap().value["data"].clone()
+    }
+}
+
+/// Returns whether a client that trusts the CA of one Secret accepts the certificate of another for a host.
+fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
+    let directory = tempfile::tempdir().unwrap();
+    for (data, name) in [(trusted, "ca.crt"), (served, "tls.crt")] {
+        std::fs::write(directory.path().join(name), STANDARD.decode(data[name].as_str().unwrap()).unwrap())
+            .unwrap();
+    }
+    let verify = ["verify", "-CAfile", "ca.crt", "-verify_hostname", host, "tls.crt"];
+    Command::new("openssl").args(verify).current_dir(directory.path()).output().unwrap().status.success()
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: make operator"]
+async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
+    let place = Place::new("names").await;
+    let first = place.certificate("ab.example.com").await;
+    assert_eq!(first.as_object().unwrap().len(), 3, "brokers do not get the CA's key");
+    let long = format!("{0}.{0}.{0}.example.com", "x".repeat(50));
+    // The first two are parts of a name that the certificate has.
+    for name in ["b.example.com", "b.example", &long] {
+        assert!(!accepts(&first, &first, name));
+        let renewed = place.certificate(name).await;
+        assert!(accepts(&first, &renewed, name) && accepts(&first, &renewed, "pubsub.names.svc"), "{name}");
+        assert_eq!(place.certificate(name).await, renewed, "{name} is signed only once");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: make operator"]
+async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
+    let place = Place::new("keyless").await;
+    let kubectl =
+        async |args: &[&str]| place.server.kubectl(&[&["-n", "keyless"], args].concat()).await.unwrap();
+    let assert_refused = || {
+        let said =
+            place.upgrade("pubsub", "tls.enabled=true,tls.names={new.example}").err().unwrap_or_default();
+        assert!(said.contains("new.example") && said.contains("delete secret pubsub-tls,"), "{said}");
+    };
+    let first = place.certificate("*.old.example").await;
+    // As an older chart left it.
+    kubectl(&["delete", "secret", "pubsub-tls-ca"]).await;
+    assert_eq!(place.certificate("*.old.example,a.old.example").await, first);
+    assert_refused();
+    kubectl(&["delete", "secret", "pubsub-tls"]).await;
+    let second = place.certificate("new.example").await;
+    assert!(accepts(&second, &second, "new.example"));
+    // As a rollback leaves it: the stored CA is not the one that clients trust.
+    kubectl(&["patch", "secret", "pubsub-tls", "-p", &json!({"data": first}).to_string()]).await;
+    assert_refused();
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: make operator"]
+async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
+    let place = Place::new("expires").await;
+    let upgrade = |value: &str| place.upgrade("pubsub", &format!("broker.upgradeWhileMissing={value}"));
+    place.install("pubsub", "broker.upgradeWhileMissing=true").await;
+    assert!(upgrade("true").is_ok(), "a value that is left over does not block an ordinary upgrade");
+    let status = json!({"status": {"replicas": 3, "readyReplicas": 2}}).to_string();
+    let patch = ["-n", "expires", "patch", "statefulset/pubsub-broker", "--subresource=status"];
+    place.server.kubectl(&[&patch[..], &["--type=merge", "-p", &status]].concat()).await.unwrap();
+    // `helm template` always renders revision 1.
+    for expired in ["true", "false", "2"] {
+        let said = upgrade(expired).err().unwrap_or_default();
+        assert!(said.contains("set broker.upgradeWhileMissing=1 "), "{expired}: {said}");
+    }
+    place.install("pubsub", "broker.upgradeWhileMissing=1").await;
+    assert!(upgrade("true").is_ok(), "the previous upgrade did not have true");
 }
 
 #[tokio::test]
@@ -149,7 +231,7 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
         secrets.map(|secret| secret.value).collect::<Vec<_>>()
     };
     let first = made();
-    assert_eq!(first.len(), 2);
+    assert_eq!(first.len(), 3, "cluster secret, certificate, CA");
     for secret in &first {
         place.server.kubectl_with(&["apply", "-f", "-"], &secret.to_string()).await.unwrap();
     }

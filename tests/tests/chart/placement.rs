@@ -1,6 +1,6 @@
 //! Where the scheduler is asked to put brokers.
 
-use crate::helm::render;
+use crate::helm::{notes, render};
 use crate::objects;
 use serde_json::{Value, json};
 
@@ -32,4 +32,22 @@ fn the_users_placement_is_kept() {
     assert_eq!(with(own.clone()), own);
     let none = broker_pod(&["--set-json", "broker.topologySpreadConstraints=[]"]);
     assert_eq!((&none["topologySpreadConstraints"], &none["affinity"]), (&json!([]), &Value::Null));
+}
+
+#[test]
+fn the_notes_say_whether_brokers_learn_their_zone() {
+    for (version, expected) in [("1.30.0", "NO (!)"), ("1.34.9", "NO (!)"), ("v1.35.0-gke.1", "yes")] {
+        let said = notes(&["--kube-version", version]);
+        assert!(said.contains(&format!("Replicas across zones       {expected}")), "{version}: {said}");
+    }
+}
+
+#[test]
+fn the_zone_can_come_from_another_source() {
+    let zone = json!({"name": "PUBSUB_ZONE", "valueFrom": {"fieldRef": {"fieldPath": "metadata.annotations['zone']"}}});
+    let args = ["--set-json", &format!("broker.extraEnv=[{zone}]")];
+    let pod = broker_pod(&args);
+    let env = pod["containers"][0]["env"].as_array().unwrap();
+    assert_eq!(env.iter().filter(|variable| variable["name"] == "PUBSUB_ZONE").collect::<Vec<_>>(), [&zone]);
+    assert!(notes(&args).contains("Replicas across zones       yes"));
 }

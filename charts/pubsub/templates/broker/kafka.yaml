@@ -1,5 +1,6 @@
-{{- if ((.Values.kafka).outside).enabled }}
-{{- $service := default dict .Values.kafka.outside.service }}
+{{- include "pubsub.defaults" . -}}
+{{- if .Values.kafka.outside.enabled }}
+{{- $service := .Values.kafka.outside.service }}
 # For Kafka's clients that reach one address only: any broker answers for all.
 apiVersion: v1
 kind: Service
@@ -12,11 +13,17 @@ metadata:
   {{- end }}
 spec:
   type: {{ default "ClusterIP" $service.type }}
+  {{- with $service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{- toYaml . | nindent 4 }}
+  {{- end }}
   selector: {{- include "pubsub.selector" (dict "root" . "component" "broker") | nindent 4 }}
   ports:
     - name: kafka-outside
       port: 9095
       targetPort: kafka-outside
+      {{- with .Values.kafka.appProtocol }}
+      appProtocol: {{ quote . }}
+      {{- end }}
       {{- with $service.nodePort }}
       nodePort: {{ . }}
       {{- end }}

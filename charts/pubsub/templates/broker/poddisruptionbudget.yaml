@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.broker.podDisruptionBudget.enabled -}}
 {{- $this := dict "root" . "component" "broker" -}}
 apiVersion: policy/v1

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- $this := dict "root" . "component" "discovery" "podLabels" .Values.discovery.podLabels -}}
 {{- $founders := int (include "pubsub.founders" .) -}}
 apiVersion: apps/v1
@@ -35,13 +36,7 @@ spec:
           image: {{ include "pubsub.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/pubsub-discovery]
-          env:
-            - {name: DISCOVERY_HOST, value: {{ .Values.listenAddress | quote }}}
-            - {name: DISCOVERY_PORT, value: "9090"}
-            # Told to brokers whose volume belongs to no cluster yet; all others know better.
-            - {name: GENESIS_VOTERS, value: {{ join "," (untilStep 1 (int (add 1 $founders)) 1) | quote }}}
-            - {name: PUBSUB_LOG, value: {{ .Values.discovery.log | quote }}}
-            {{- include "pubsub.secretsEnv" . | nindent 12 }}
+          env: {{- include "pubsub.env" (dict "root" . "component" "discovery" "own" (include "pubsub.discoveryEnv" .)) | nindent 12 }}
           ports:
             - {name: http, containerPort: 9090}
           livenessProbe:

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- $this := dict "root" . "component" "discovery" -}}
 apiVersion: v1
 kind: Service
@@ -8,4 +9,4 @@ metadata:
 spec:
   selector: {{- include "pubsub.selector" $this | nindent 4 }}
   ports:
-    - {name: http, port: 9090, targetPort: http}
+    - {name: http, port: 9090, targetPort: http{{ include "pubsub.appProtocol" .Values.discovery.appProtocol }}}

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:

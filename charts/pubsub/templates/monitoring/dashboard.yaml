@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.metrics.dashboard.enabled -}}
 apiVersion: v1
 kind: ConfigMap

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.metrics.prometheusRule.enabled -}}
 {{- $of := printf "namespace=%q, job=%q" .Release.Namespace (include "pubsub.broker" .) -}}
 {{- $operator := printf "namespace=%q, job=%q" .Release.Namespace (include "pubsub.operator" .) -}}

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.metrics.serviceMonitor.enabled -}}
 {{- $components := list "broker" "discovery" -}}
 {{- if .Values.operator.enabled -}}{{- $components = append $components "operator" -}}{{- end -}}

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.operator.enabled -}}
 {{- $this := dict "root" . "component" "operator" "podLabels" .Values.operator.podLabels -}}
 apiVersion: apps/v1
@@ -27,19 +28,7 @@ spec:
           image: {{ include "pubsub.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [/pubsub-operator, run]
-          env:
-            {{- include "pubsub.operatorPlace" (dict "root" . "watched" (include "pubsub.watched" . | fromYamlArray)) | nindent 12 }}
-            - {name: PUBSUB_BROKERS, value: {{ include "pubsub.clientUrl" . | quote }}}
-            {{- include "pubsub.secretEnv" . | nindent 12 }}
-            # Once it is gone the brokers are gone for good, and deleted Topics are let go.
-            - {name: PUBSUB_STATEFULSET, value: {{ include "pubsub.broker" . | quote }}}
-            - {name: PUBSUB_DELETION_DEADLINE_SECONDS, value: {{ include "pubsub.seconds" .Values.operator.deletion.deadline | quote }}}
-            {{- with .Values.operator.adoptUnmanaged }}
-            - {name: PUBSUB_ADOPT_UNMANAGED, value: {{ join "," . | quote }}}
-            {{- end }}
-            - {name: OPERATOR_HOST, value: {{ .Values.listenAddress | quote }}}
-            - {name: OPERATOR_PORT, value: "8090"}
-            - {name: PUBSUB_LOG, value: {{ .Values.operator.log | quote }}}
+          env: {{- include "pubsub.env" (dict "root" . "component" "operator" "own" (include "pubsub.operatorEnv" .)) | nindent 12 }}
           ports:
             - {name: metrics, containerPort: 8090}
           livenessProbe:

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if .Values.operator.enabled -}}
 {{- $this := dict "root" . "component" "operator" -}}
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- $this := dict "root" . "component" "uninstall" "podLabels" dict -}}
 {{- $watched := include "pubsub.watched" . | fromYamlArray -}}
 {{- $left := list -}}
@@ -43,6 +44,9 @@ spec:
             {{- include "pubsub.operatorPlace" (dict "root" $ "watched" $namespaces) | nindent 12 }}
             {{- if and (eq $hook "pre-upgrade") $watched }}
             - {name: PUBSUB_EXCEPT, value: {{ join "," $watched | quote }}}
+            {{- end }}
+            {{- with $.Values.operator.extraEnv }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
           resources: {{- toYaml $.Values.operator.resources | nindent 12 }}
           securityContext: {{- include "pubsub.securityContext" $ | nindent 12 }}

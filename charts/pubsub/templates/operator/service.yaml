@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- if and .Values.operator.enabled .Values.metrics.serviceMonitor.enabled -}}
 {{- $this := dict "root" . "component" "operator" -}}
 # For Prometheus alone.

@@ -1,3 +1,4 @@
+{{- include "pubsub.defaults" . -}}
 {{- /* `helm test`: a topic by the operator, records published through one broker and consumed through another, and all
 replicas compared. Hooks run one after the other, by weight; each is one call of the command line, which exits with 0 only if it did
 what it was asked. Some versions of `helm test --logs` look for a pod by the name of each hook, so whatever else is made is called as a pod is. */}}

@@ -1,0 +1,76 @@
+{{/* The variables that the chart sets in the broker container. */}}
+{{- define "pubsub.brokerEnv" -}}
+{{- $self := include "pubsub.podUrl" (dict "root" . "pod" "$(BROKER_NAME)") -}}
+# The id is the ordinal at the end of the name, plus one. The number of brokers is not in here: scaling restarts nobody.
+- name: BROKER_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- {name: BROKER_HTTP_HOST, value: {{ .Values.listenAddress | quote }}}
+- {name: BROKER_HTTP_PORT, value: "8080"}
+- {name: PUBSUB_PROBE_PORT, value: "8090"}
+# For the command line: `kubectl exec … -- /pubsub topic list`.
+- {name: BROKER_API, value: "http://{{ include "pubsub.loopback" . }}:8080"}
+- {name: BROKER_API_BASE, value: {{ $self | quote }}}
+- {name: ELECTION_HOST, value: {{ .Values.listenAddress | quote }}}
+- {name: ELECTION_PORT, value: "5000"}
+{{- if not (include "pubsub.ownZone" .) }}
+# The node's zone, where Kubernetes (1.35 or newer) tells the pod. Copies of a partition are spread over zones.
+- name: PUBSUB_ZONE
+  valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- end }}
+# Brokers warn when voters share a node.
+- name: PUBSUB_NODE
+  valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+- {name: PEER_BASE, value: {{ $self | replace ":8080" ":5000" | quote }}}
+- {name: DISCOVERY_URL, value: {{ include "pubsub.discoveryUrl" . | quote }}}
+# Not the volume's root, which may hold a lost+found; and a directory can be moved aside within its volume.
+- {name: PUBSUB_DATA_DIR, value: /data/broker}
+- {name: PUBSUB_LOG, value: {{ .Values.broker.log | quote }}}
+- {name: PUBSUB_TIMEOUT_SCALE, value: {{ int .Values.broker.timeoutScale | quote }}}
+{{- if not (kindIs "invalid" .Values.broker.minFreeBytes) }}
+- {name: PUBSUB_MIN_FREE_BYTES, value: {{ int64 .Values.broker.minFreeBytes | quote }}}
+{{- end }}
+{{- with .Values.broker.groupExpiry }}
+- {name: PUBSUB_GROUP_EXPIRY, value: {{ quote . }}}
+{{- end }}
+{{- if not (kindIs "invalid" .Values.broker.metricsMaxPartitions) }}
+- {name: PUBSUB_METRICS_MAX_PARTITIONS, value: {{ int64 .Values.broker.metricsMaxPartitions | quote }}}
+{{- end }}
+{{- if .Values.broker.vacuum }}
+- {name: PUBSUB_VACUUM, value: "true"}
+{{- end }}
+{{- with .Values.broker.corsOrigins }}
+- {name: PUBSUB_CORS_ORIGINS, value: {{ join "," . | quote }}}
+{{- end }}
+{{- if ne (include "pubsub.authMode" .) "off" }}
+- {name: PUBSUB_AUTH, value: {{ include "pubsub.authMode" . | quote }}}
+- {name: PUBSUB_ADMINS, value: {{ join "," (kindIs "invalid" .Values.auth.admins | ternary (list (printf "%s/*" .Release.Namespace)) .Values.auth.admins) | quote }}}
+- {name: PUBSUB_AUDIENCE, value: {{ printf "%s.%s" (include "pubsub.fullname" .) .Release.Namespace | quote }}}
+{{- end }}
+{{- if .Values.tls.enabled }}
+- {name: PUBSUB_TLS_DIR, value: /tls}
+{{- end }}
+{{- if .Values.kafka.enabled }}
+- {name: PUBSUB_KAFKA_PORT, value: "9092"}
+{{- end }}
+{{- if .Values.kafka.autoCreateTopics }}
+- {name: PUBSUB_KAFKA_AUTO_CREATE_TOPICS, value: "true"}
+{{- end }}
+{{- if .Values.kafka.outside.enabled }}
+- {name: PUBSUB_KAFKA_OUTSIDE_PORT, value: "9095"}
+{{- with .Values.kafka.outside.address }}
+- {name: PUBSUB_KAFKA_OUTSIDE_ADVERTISED, value: {{ . | quote }}}
+{{- end }}
+{{- end }}
+{{ include "pubsub.secretsEnv" . }}
+{{- with .Values.encryption.existingSecret }}
+- name: PUBSUB_STORAGE_KEY
+  valueFrom: {secretKeyRef: {name: {{ . }}, key: storage-key}}
+- name: PUBSUB_STORAGE_KEYS_OLD
+  valueFrom: {secretKeyRef: {name: {{ . }}, key: storage-keys-old, optional: true}}
+{{- end }}
+{{- end -}}
+
+{{/* Whether broker.extraEnv supplies the zone, as it must where Kubernetes does not label pods with it; empty if not. */}}
+{{- define "pubsub.ownZone" -}}
+{{- range .Values.broker.extraEnv -}}{{- if eq .name "PUBSUB_ZONE" -}}true{{- end -}}{{- end -}}
+{{- end -}}
