@@ -48,7 +48,7 @@ import { Backoff, RETRY, pause } from './retry.js';
 /**
  * What a try that got no answer to keep means. `no`: nothing was done and no try will change that. `again`: another broker may do
  * it. `slow`: the same one will do it later. `unknown`: it may have been done.
- * `skipped`: the address failed the check of its cluster id, so the request itself was not sent.
+ * `skipped`: a learned address failed the check of its cluster id, so the request itself was not sent.
  * @typedef {{ verdict: 'no' | 'again' | 'slow' | 'unknown', what: string, problem?: Problem, skipped?: boolean }} Failure
  */
 
@@ -246,7 +246,7 @@ export class Transport {
   async #attempt(broker, request, body, requestId) {
     const identity = this.#identity;
     const unusable = identity.needsCheck(broker, performance.now()) && (await this.#check(broker, request));
-    if (unusable) return { verdict: 'again', what: unusable, skipped: true };
+    if (unusable) return { verdict: 'again', what: unusable, skipped: !identity.given.includes(broker) };
     const { cluster, ...result } = await this.#exchange(broker, request, body, requestId);
     const foreign = cluster && this.#identified(broker, cluster, true);
     if ('verdict' in result) return foreign ? { verdict: 'again', what: foreign } : result;

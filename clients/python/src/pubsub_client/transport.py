@@ -121,7 +121,7 @@ class Failure:
     verdict: str
     what: str
     problem: Optional[Mapping[str, Any]] = None
-    #: The address failed the check of its cluster id, so the request itself was not sent.
+    #: A learned address failed the check of its cluster id, so the request itself was not sent.
     skipped: bool = False
 
     @property
@@ -311,7 +311,7 @@ class Transport:
         if identity.needs_check(broker, time.monotonic()):
             unusable = yield from self._check(broker, request.patience)
             if unusable:
-                return Failure("again", unusable, skipped=True)
+                return Failure("again", unusable, skipped=broker not in identity.given)
         outcome = yield from self._exchange(broker, request, request_id)
         if isinstance(outcome, Lost):
             return Failure("unknown" if outcome.sent else "again", f"{broker}: {outcome.what}")
