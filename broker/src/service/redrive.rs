@@ -82,7 +82,7 @@ async fn run(
         }
     };
     let marks = source.marks(bounds.iter().map(|bounds| bounds.start).collect()).await?;
-    Redrive { source, bounds, marks, selection, totals }.run(position).await
+    Redrive { source, bounds, marks, selection, position, totals }.run().await
 }
 
 fn selection(request: &RedriveRequest) -> ServiceResult<Option<Selection>> {
@@ -107,11 +107,7 @@ async fn check(service: &Service, topic: &Topic) -> ServiceResult<()> {
         );
         return Err(ServiceError::new(ErrorCode::Conflict, detail));
     }
-    if !service.await_level(REDRIVE_LEVEL, patience()).await {
-        let detail = "dead letters cannot be redriven until about ten minutes after all brokers are upgraded";
-        return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-    }
-    Ok(())
+    service.require_level(REDRIVE_LEVEL, "redriving dead letters").await
 }
 
 /// Reports the selected offsets that the dead-letter topic does not have yet.
@@ -142,35 +138,51 @@ struct Redrive<'a> {
     /// As of the start of the request. The coordinator knows what others have redriven since.
     marks: BTreeMap<u32, Marks>,
     selection: Option<Selection>,
+    position: Position,
     totals: Redriven,
 }
 
 impl Redrive<'_> {
-    async fn run(mut self, mut position: Position) -> ServiceResult<Redriven> {
+    async fn run(mut self) -> ServiceResult<Redriven> {
         let mut budget = Budget::new();
-        while let Some(end) = position.ends.get(position.partition as usize).copied() {
-            let partition = position.partition;
+        while let Some(end) = self.position.ends.get(self.position.partition as usize).copied() {
+            let partition = self.position.partition;
             // The position never rests in a marked range, of whose dead letters only the total is known.
-            position.offset = self.next_offset(partition, position.offset..end);
-            if position.offset >= end {
-                (position.partition, position.offset) = (partition + 1, 0);
+            self.position.offset = self.next_offset(partition, self.position.offset..end);
+            if self.position.offset >= end {
+                (self.position.partition, self.position.offset) = (partition + 1, 0);
                 continue;
             }
             if budget.is_spent() {
-                self.totals.next = Some(position.to_string());
+                self.totals.next = Some(self.position.to_string());
                 break;
             }
-            match self.step(partition, position.offset..end, &mut budget).await {
-                Ok(next) => position.offset = next,
+            match self.step(partition, self.position.offset..end, &mut budget).await {
+                Ok(next) => self.position.offset = next,
                 Err(error) if self.totals.redriven == 0 && !budget.is_used() => return Err(error),
                 // The counts must reach the caller. Its next request meets the error again, if that lasts.
                 Err(_) => {
-                    self.totals.next = Some(position.to_string());
+                    self.totals.next = Some(self.position.to_string());
                     break;
                 }
             }
         }
         Ok(self.totals)
+    }
+
+    /// Counts dead letters that were found redriven, except as many as this redrive has counted before it reached them.
+    fn count_passed(&mut self, found: u64) {
+        let counted = found.min(self.position.counted_ahead);
+        self.position.counted_ahead -= counted;
+        self.totals.already_redriven += found - counted;
+    }
+
+    /// Returns whether this redrive has yet to pass a dead letter.
+    fn is_ahead(&self, partition: u32, offset: Offset) -> bool {
+        let is_selected = |all: &Selection| all.get(&partition).is_some_and(|it| it.contains(&offset));
+        (partition, offset) >= (self.position.partition, self.position.offset)
+            && self.position.ends.get(partition as usize).is_some_and(|end| offset < *end)
+            && self.selection.as_ref().is_none_or(is_selected)
     }
 
     /// Returns the first of these offsets that must be read, or their end. Counts the redriven dead letters that it passes.
@@ -182,7 +194,7 @@ impl Redrive<'_> {
         let from = offsets.start.max(self.bounds.get(partition as usize).map_or(0, |bounds| bounds.start));
         let Some(marks) = self.marks.get(&partition) else { return from };
         let next = marks.skip(from);
-        self.totals.already_redriven += marks.count(from..next.min(offsets.end));
+        self.count_passed(marks.count(from..next.min(offsets.end)));
         next
     }
 
@@ -228,7 +240,7 @@ impl Redrive<'_> {
         let earlier = if selected.is_some() { 0 } else { marks.count(from..next) };
         let plan = Plan { id: Uuid::new_v4(), topic: source.topic.id, partition, ranges, candidates };
         self.execute(plan, &page.letters).await?;
-        self.totals.already_redriven += earlier;
+        self.count_passed(earlier);
         self.totals.skipped.append(&mut skipped);
         budget.spend(&page);
         Ok(next)
@@ -242,7 +254,6 @@ impl Redrive<'_> {
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
         }
         // The request that closes an intent counts its dead letters, so concurrent redrives add up to their number.
-        let mut by_others: BTreeSet<Offset> = plan.candidates.iter().map(|one| one.offset).collect();
         let deadline = patience();
         loop {
             cx.may_publish(topic.name.as_str())?;
@@ -255,9 +266,8 @@ impl Redrive<'_> {
             let is_here = intent.partition == plan.partition;
             let closed = self.source.complete(&intent, if is_here { letters } else { &[] }).await?;
             self.totals.redriven += closed.len() as u64;
-            for offset in closed.iter().filter(|_| is_here) {
-                by_others.remove(offset);
-            }
+            let ahead = closed.iter().filter(|offset| self.is_ahead(intent.partition, **offset)).count();
+            self.position.counted_ahead = self.position.counted_ahead.saturating_add(ahead as u64);
             if intent.id == plan.id {
                 break;
             }
@@ -265,7 +275,7 @@ impl Redrive<'_> {
                 return Err(source::busy());
             }
         }
-        self.totals.already_redriven += by_others.len() as u64;
+        self.count_passed(plan.candidates.len() as u64);
         Ok(())
     }
 }

@@ -16,11 +16,14 @@ pub(super) struct Position {
     pub(super) offset: Offset,
     /// Where the partitions ended when the redrive began; empty for a listing.
     pub(super) ends: Vec<Offset>,
+    /// How many dead letters after this position the redrive has counted as redriven. They were in intents that it closed.
+    #[serde(default)]
+    pub(super) counted_ahead: u64,
 }
 
 impl Position {
     pub(super) fn start(dead_letters: &Topic) -> Self {
-        Self { topic: dead_letters.id, partition: 0, offset: 0, ends: vec![] }
+        Self { topic: dead_letters.id, partition: 0, offset: 0, ends: vec![], counted_ahead: 0 }
     }
 
     /// Reads the parameter `after`, which is at `place` in the request.

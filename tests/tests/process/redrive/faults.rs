@@ -49,6 +49,42 @@ async fn assert_returned_once(queue: &Queue, count: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
+    let cluster = Arc::new(Cluster::ready(Settings::default()).await);
+    let queue = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
+    let name = format!("{}.dead", queue.topic.name);
+    queue.call("POST /admin/topics?wait=ready", json!({"name": name, "rf": 3, "partitions": 2})).await;
+    for (partition, offsets) in [(0, 0..4), (1, 4..6)] {
+        let letters: Vec<_> = offsets.map(|offset| queue.letter(offset % 2, offset)).collect();
+        queue
+            .call(&format!("POST /topics/{name}/publish?partition={partition}"), json!({"records": letters}))
+            .await;
+    }
+
+    // This leaves an open intent in the partition that the next redrive reads last.
+    cluster.kill9(3);
+    let selected = json!([{"partition": 1, "offset": 0}, {"partition": 1, "offset": 1}]);
+    let request = json!({"topic": queue.topic.name, "dead_letters": selected});
+    let route = format!("POST /groups/{}/redrive", queue.group);
+    let page = async |partition: u32| {
+        let page =
+            Http::new().get(&queue.topic.url(1, &format!("records?partition={partition}&from=0"))).await?;
+        ensure!(page.status == 200, "{page}");
+        Ok(page.json())
+    };
+    eventually("the online partition has its copy", PATIENCE, async || {
+        assert_ne!(queue.send(1, &route, request.clone()).await?.status, 200);
+        ensure!(page(1).await?["records"][0].is_object());
+        Ok(())
+    })
+    .await;
+    cluster.start_broker(3);
+    cluster.wait_ready().await;
+    eventually("the other partition is online", PATIENCE, async || page(0).await).await;
+    assert_eq!(queue.redrive().await, (6, 0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_job_returns_once_despite_concurrent_redrives_and_killed_brokers() {
     let _alone = alone().await;
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
