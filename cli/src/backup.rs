@@ -428,7 +428,7 @@ pub(crate) fn shown(manifest: &Manifest) -> String {
             topic.partitions.to_string(),
             topic.records().to_string(),
             HumanBytes(topic.files().map(|file| file.bytes).sum()).to_string(),
-            entries(&topic.delayed).to_string(),
+            topic.delayed_records.unwrap_or_else(|| entries(&topic.delayed)).to_string(),
         ]);
     }
     let (groups, grants) = (manifest.groups.len(), entries(&manifest.grants));

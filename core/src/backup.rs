@@ -310,6 +310,13 @@ pub struct DelayedBatch {
     pub batch: String,
 }
 
+impl DelayedBatch {
+    /// Returns the number of its records, or `None` if the batch is corrupt.
+    pub fn record_count(&self) -> Option<u32> {
+        Batch::decode(STANDARD.decode(&self.batch).ok()?.into()).ok().map(|batch| batch.count())
+    }
+}
+
 /// The beginning or the end of a delivery of delayed records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -32,6 +32,7 @@ pub(super) struct Waiting {
     partition: u32,
     due_ms: i64,
     pub(super) place: Place,
+    pub(super) records: u32,
     /// Its delivery has begun.
     is_claimed: bool,
     /// It was delivered after its partition's end.
@@ -107,8 +108,16 @@ impl Reader<'_> {
                 // Without an end, it was published during the backup.
                 if self.ends.is_empty() || self.ends.contains_key(&(topic, partition)) {
                     let place = spool.add(&serde_json::to_vec(added).expect("plain data")).await?;
-                    let one =
-                        Waiting { topic, partition, due_ms, place, is_claimed: false, is_after_end: false };
+                    let records = added.record_count().unwrap_or_default();
+                    let one = Waiting {
+                        topic,
+                        partition,
+                        due_ms,
+                        place,
+                        records,
+                        is_claimed: false,
+                        is_after_end: false,
+                    };
                     self.by_id.insert(added.id, one);
                 }
             }

@@ -104,6 +104,9 @@ pub(crate) struct SavedTopic {
     /// Lines of `DelayedBatch`, by partition and due time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) delayed: Option<SavedFile>,
+    /// The number of records in those lines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) delayed_records: Option<u64>,
     /// Where partitions ended when their delayed records were saved. What comes after may be those records again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ends: BTreeMap<u32, Offset>,
@@ -119,6 +122,7 @@ impl From<TopicDescription> for SavedTopic {
             logs: Vec::new(),
             progress: None,
             delayed: None,
+            delayed_records: None,
             ends: BTreeMap::new(),
         }
     }
@@ -369,6 +373,7 @@ mod tests {
             logs: (0..count).map(|partition| SavedLog { partition, ..SavedLog::default() }).collect(),
             progress: None,
             delayed: None,
+            delayed_records: None,
             ends: BTreeMap::new(),
         };
         assert_eq!([0, 1, 2].map(|count| with_logs(count).is_complete()), [false, false, true]);

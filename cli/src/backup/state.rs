@@ -90,6 +90,7 @@ async fn write_delayed(
             writer.write(lines.next().expect("one line was read for each entry")).await?;
         }
         topic.delayed = Some(writer.finish().await?);
+        topic.delayed_records = Some(of_topic.iter().map(|one| u64::from(one.records)).sum());
     }
     Ok(())
 }

@@ -250,10 +250,13 @@ async fn delayed_records_are_published_once_and_when_they_were_due() {
     .await;
     wave.sort_unstable();
     assert_eq!(wave, (0..600).collect::<Vec<_>>());
+    let three = json!({"records": [{"value": 1}, {"value": 2}, {"value": 3}]});
+    call(&target, "POST /topics/wave/publish?partition=0&delay_ms=3600000", three).await;
     let again = TempDir::new().unwrap();
     let manifest =
         done(&pubsub(&target, &["backup", again.path().to_str().unwrap(), "-q", "-o", "json"]).await);
     assert_eq!(manifest["topics"][0]["delayed"]["entries"], 1, "one still waits, once");
+    assert_eq!(manifest["topics"][1]["delayed_records"], 3, "records are counted, not requests");
     let restored = call(&target, "GET /topics/timed/delayed", Value::Null).await;
     assert_eq!(restored["records"], json!([pending]), "with its id and its due time");
     let cancel = format!("DELETE /topics/timed/delayed/{}", pending["id"].as_str().unwrap());
