@@ -54,7 +54,13 @@ pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
 
 /// Returns the topic of a group that has one work queue.
 async fn only_queue(admin: &Admin, group: &str) -> Result<String, Failure> {
-    match &known(admin, admin.group_status(group).await).await?.work[..] {
+    let status = match admin.group_status(group).await {
+        Err(error) if error.code() == Some(ErrorCode::Forbidden) => {
+            return Err(Failure::from(error).hint("add --topic, so that the group need not be read"));
+        }
+        status => known(admin, status).await?,
+    };
+    match &status.work[..] {
         [only] => Ok(only.topic.clone()),
         [] => Err(Failure::usage(format!(
             "group {group} has no work queue, and only work queues can be paused"
