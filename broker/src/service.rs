@@ -14,6 +14,7 @@ pub(crate) mod error;
 pub(crate) mod events;
 pub(crate) mod fetch;
 pub(crate) mod groups;
+mod levels;
 pub(crate) mod lookup;
 pub(crate) mod members;
 pub(crate) mod memory;

@@ -8,6 +8,7 @@ use crate::auth::Principal;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
+use crate::service::levels::refuse_older_brokers;
 use crate::service::topics::Topic;
 use pubsub_core::access::{Action, What};
 use pubsub_core::backup::{BACKUP_LEVEL, ImportError};
@@ -16,7 +17,6 @@ use pubsub_core::partition::ReplicaView;
 use pubsub_core::peer::Change;
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// How long an import waits for the in-sync replicas.
 const COMMIT_WAIT: Duration = Duration::from_secs(20);
@@ -32,32 +32,21 @@ pub(crate) fn success() -> Change {
     Change::RecordBackup(crate::clock::trusted_ms())
 }
 
-/// Refuses an export while an older broker runs. It does not raise the feature level, which would prevent a rollback.
+/// Refuses an export that would be incomplete.
 async fn allow_export(service: &Service) -> ServiceResult<()> {
     let image = service.image().await?;
     // Its metadata may lack topics and grants, and the export would silently lack their entries.
     if !service.broker.status().registered {
         return Err(unavailable("this broker has not joined the cluster yet"));
     }
-    match image.brokers.iter().find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < BACKUP_LEVEL) {
-        Some((id, _)) => Err(ServiceError::new(
-            ErrorCode::Unsupported,
-            format!("broker {id} is too old to export data for a backup: upgrade it to 0.3.0 or later"),
-        )),
-        None => Ok(()),
-    }
+    refuse_older_brokers(&image, BACKUP_LEVEL, "export data for a backup")
 }
 
 /// Returns the topic of an import.
 async fn import_topic(service: &Service, name: &str, cx: &Context) -> ServiceResult<Topic> {
     cx.may_import(name)?;
     service.image().await?;
-    service.await_level(BACKUP_LEVEL, Instant::now() + COMMIT_WAIT).await;
-    if !service.broker.reaches(BACKUP_LEVEL) {
-        let detail = "this cluster cannot import backup data yet: upgrade all brokers to 0.3.0 or later, \
-            then wait ten minutes";
-        return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-    }
+    service.require_level(BACKUP_LEVEL, "restoring backups").await?;
     service.user_topic(cx, name).await
 }
 

@@ -6,7 +6,7 @@
 use crate::cluster::delayed::later_topic;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::error::{ServiceError, ServiceResult, key_reused, topic_not_found, unavailable};
+use crate::service::error::{ServiceResult, key_reused, topic_not_found, unavailable};
 use crate::service::topics::Topic;
 use futures::future::join_all;
 use pubsub_core::control::image::{Image, PartitionEntry};
@@ -15,7 +15,6 @@ use pubsub_core::dedup::witnesses::add_witnesses;
 use pubsub_core::dedup::{Claim, DEDUP_LEVEL, KeyHash, KeyUse};
 use pubsub_core::ids::{At, BrokerId};
 use pubsub_core::peer::Request;
-use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,13 +44,7 @@ impl Service {
         deadline: Instant,
     ) -> ServiceResult<Claim> {
         cx.may_publish(topic.name.as_str())?;
-        if !self.reaches(DEDUP_LEVEL) && !Box::pin(self.await_level(DEDUP_LEVEL, deadline)).await {
-            let detail = format!(
-                "Idempotency-Key is not available yet (feature level {DEDUP_LEVEL}): before its first use, all \
-                 brokers must be running, and ten minutes must have passed since the last broker was upgraded"
-            );
-            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-        }
+        self.require_level(DEDUP_LEVEL, "Idempotency-Key").await?;
         let key = KeyHash::new(topic.id, cx.principal.tenant().as_deref(), key);
         let mut fingerprint = Fingerprint::new(key);
         describe(&mut fingerprint);

@@ -7,12 +7,12 @@ pub(crate) mod read;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceError, ServiceResult, internal, unavailable};
+use crate::service::levels::refuse_older_brokers;
 use crate::service::memory::{Lease, no_memory};
 use crate::service::topics::Topic;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use leader::{TASK_WAIT, no_leader, unconfirmed};
-use pubsub_core::control::image::Image;
 use pubsub_core::ids::{TopicId, TopicPartition};
 use pubsub_core::later::listing::{Cursor, DelayedQuery, Found, Plan, Summary, plan};
 use pubsub_core::later::{CANCEL_LEVEL, Cancelled};
@@ -77,7 +77,7 @@ impl Service {
     ) -> ServiceResult<PendingPage> {
         cx.may_consume(name, None)?;
         let topic = self.user_topic(cx, name).await?;
-        allow_listing(&*self.image().await?)?;
+        refuse_older_brokers(&*self.image().await?, CANCEL_LEVEL, "list delayed records")?;
         let quota_bytes = self.admit_read(cx, std::slice::from_ref(&topic), Instant::now()).await?;
         let sources = self.delay_sources().await?;
         let summaries = sources.iter().map(|source| {
@@ -177,14 +177,8 @@ impl Service {
     }
 
     async fn cancel_matching(&self, topic: TopicId, id: Option<Uuid>) -> ServiceResult<u64> {
+        self.require_level(CANCEL_LEVEL, "cancelling delayed records").await?;
         let deadline = Instant::now() + CANCEL_WAIT;
-        if !self.await_level(CANCEL_LEVEL, deadline).await {
-            let detail = format!(
-                "delayed records cannot be cancelled until the cluster reaches feature level {CANCEL_LEVEL}: retry \
-                 about ten minutes after all brokers have been upgraded"
-            );
-            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-        }
         let sources = self.delay_sources().await?.into_iter();
         let results = join_all(sources.map(|source| self.cancel_in(source, topic, id, deadline))).await;
         let cancelled = results.iter().map(|(records, _)| records).sum();
@@ -286,16 +280,5 @@ impl Service {
             DelayedQuery::List { .. } | DelayedQuery::Cancel(_) => None,
         };
         self.query_delayed_here(source, topic, query).await
-    }
-}
-
-/// Refuses to list while an older broker runs. It does not raise the feature level, which would prevent a rollback.
-fn allow_listing(image: &Image) -> ServiceResult<()> {
-    match image.brokers.iter().find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < CANCEL_LEVEL) {
-        Some((id, _)) => Err(ServiceError::new(
-            ErrorCode::Unsupported,
-            format!("broker {id} is too old to list delayed records: upgrade it to 0.3.0 or later"),
-        )),
-        None => Ok(()),
     }
 }

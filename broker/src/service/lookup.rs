@@ -52,11 +52,7 @@ impl Service {
         cx.may_consume(name, None)?;
         check_key(key).map_err(|msg| ServiceError::field("value_error", &["path", "key"], msg))?;
         let mut topic = self.compacted_topic(cx, name).await?;
-        if !self.await_level(LOOKUP_LEVEL, Instant::now() + RETRY_FOR).await {
-            let detail = "keys cannot be looked up yet: before the first lookup, all brokers must be running, and ten \
-                minutes must have passed since the last broker was upgraded";
-            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-        }
+        self.require_level(LOOKUP_LEVEL, "key lookups").await?;
         self.admit_read(cx, std::slice::from_ref(&topic), Instant::now()).await?;
         let (key, until) = (Arc::<[u8]>::from(key), Instant::now() + RETRY_FOR);
         let found = loop {

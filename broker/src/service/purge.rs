@@ -43,7 +43,7 @@ impl Service {
         let topic = self.topic_to_manage(cx, name, ACTION).await?;
         let allowed = match topic.entry.config.is_only_compacted() {
             true => Err(only_compacted(&topic)),
-            false => self.allow_purge(deadline).await,
+            false => self.allow_purge().await,
         };
         allowed.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
         self.purge_partitions(cx, topic, partitions, deadline).await
@@ -71,7 +71,7 @@ impl Service {
                 check_owner(&*self.image().await?, &topic.name, uid).map_err(|refused| refusal(&refused))?;
             }
             // As for other changes under `/admin`, an upgrade is a temporary condition.
-            self.allow_purge(deadline).await.map_err(|error| unavailable(error.0.detail.to_string()))?;
+            self.allow_purge().await.map_err(|error| unavailable(error.0.detail.to_string()))?;
             self.purge_bounds(&topic, request).await
         };
         let bounds = planned.await.inspect_err(|error| cx.audit(ACTION, name, Some(error)))?;
@@ -155,13 +155,8 @@ impl Service {
         task.await.map_err(|_| unconfirmed())
     }
 
-    async fn allow_purge(&self, deadline: Instant) -> ServiceResult<()> {
-        if !self.await_level(PURGE_LEVEL, deadline).await {
-            let detail =
-                "records cannot be deleted on request until about ten minutes after all brokers are upgraded";
-            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
-        }
-        Ok(())
+    async fn allow_purge(&self) -> ServiceResult<()> {
+        self.require_level(PURGE_LEVEL, "deleting records on request").await
     }
 
     async fn purge_at_leader(

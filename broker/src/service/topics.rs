@@ -7,7 +7,6 @@ use crate::service::Service;
 use crate::service::context::{Context, Routing};
 use crate::service::error::{ServiceError, ServiceResult, partition_not_found, topic_not_found, unavailable};
 use pubsub_core::access::{Action, DEAD_LETTERS, What};
-use pubsub_core::control::QUEUES_LEVEL;
 use pubsub_core::control::image::{Image, TopicEntry};
 use pubsub_core::dedup::Layout;
 use pubsub_core::ids::{At, BrokerId, TopicId, TopicName, TopicPartition};
@@ -22,9 +21,6 @@ use tokio::time::Instant;
 const IMAGE_WAIT: Duration = Duration::from_millis(1_000);
 /// How long it takes at most to make the topic of dead letters, if all is well.
 const DEAD_LETTERS_WAIT: Duration = Duration::from_secs(5);
-
-/// How long a feature level is waited for that rises with this request.
-const LEVEL_WAIT: Duration = Duration::from_secs(2);
 
 /// A topic as the newest image has it.
 #[derive(Clone, Debug)]
@@ -187,28 +183,6 @@ impl Service {
                  whether the topic exists; try again"
             ))
         })
-    }
-
-    /// Requests a feature level and waits a moment for it; a new cluster reaches it at once. Returns whether it is reached.
-    pub(crate) async fn await_level(&self, level: u16, deadline: Instant) -> bool {
-        if !self.broker.reaches(level) {
-            let soon = deadline.min(Instant::now() + LEVEL_WAIT);
-            self.image_where(soon, |image| image.feature_level >= level).await;
-        }
-        self.broker.reaches(level)
-    }
-
-    /// Has the cluster keep the state of workers and delayed records, which older brokers would lose.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED` while it can't.
-    pub(crate) async fn allow_queues(&self) -> ServiceResult<()> {
-        if self.await_level(QUEUES_LEVEL, Instant::now() + LEVEL_WAIT).await {
-            return Ok(());
-        }
-        let detail = "work queues and delays are not available yet: before their first use, all brokers must \
-            be running, and ten minutes must have passed since the last broker was upgraded";
-        Err(ServiceError::new(ErrorCode::Unsupported, detail))
     }
 
     /// Waits for the internal topic of delayed records, and returns it with an image that has it.

@@ -8,7 +8,6 @@ use pubsub_core::group::work::jobs::{JOB_CONTROL_LEVEL, JobId, JobOperation, Job
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::GroupId;
 use pubsub_core::limits::WORK_OPEN_MAX;
-use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::work::{JobList, Retried, RetryRequest};
 
 /// Which jobs to list.
@@ -29,7 +28,7 @@ pub(crate) async fn list(
     let Selection { topic, state, after, limit } = selection;
     cx.may_consume(&topic, Some(&group))?;
     let topic = service.user_topic(cx, &topic).await?;
-    require_level(service, "listing jobs").await?;
+    service.require_level(JOB_CONTROL_LEVEL, "listing jobs").await?;
     let operation = JobOperation::List { state, after, limit };
     let request = GroupRequest::Jobs { group: group.clone(), topic: topic.id, operation };
     let GroupReply::Jobs { jobs, more } = service.group(request, patience()).await? else {
@@ -56,7 +55,7 @@ pub(crate) async fn retry(
     }
     let topic = service.user_topic(cx, &request.topic).await?;
     selected.iter().try_for_each(|job| topic.partition(job.partition).map(drop))?;
-    require_level(service, "retrying jobs on request").await?;
+    service.require_level(JOB_CONTROL_LEVEL, "retrying jobs on request").await?;
     let operation = JobOperation::Retry(request.jobs);
     let request = GroupRequest::Jobs { group: group.clone(), topic: topic.id, operation };
     // The audit line is written even if the client disconnects.
@@ -70,14 +69,4 @@ pub(crate) async fn retry(
         GroupReply::Retried { count } => Ok(Retried::new(group.into(), topic.name.to_string(), count)),
         _ => Err(unexpected_reply()),
     }
-}
-
-/// Refuses a feature that a coordinator of 0.2.0 would not understand.
-pub(super) async fn require_level(service: &Service, feature: &str) -> ServiceResult<()> {
-    if service.await_level(JOB_CONTROL_LEVEL, patience()).await {
-        return Ok(());
-    }
-    let detail =
-        format!("this cluster does not support {feature} yet: upgrade all brokers, then wait ten minutes");
-    Err(ServiceError::new(ErrorCode::Unsupported, detail))
 }

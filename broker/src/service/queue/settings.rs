@@ -1,23 +1,22 @@
 //! The settings of a group's queue on a topic.
 
-use super::open::require_level;
 use super::within;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{patience, unexpected_reply};
+use crate::service::coordinator::unexpected_reply;
 use crate::service::dead_letters::{may_redirect, work_status};
 use crate::service::error::{ServiceError, ServiceResult, invalid_name};
 use futures::future::try_join_all;
 use pubsub_core::access::DEAD_LETTERS;
 use pubsub_core::group::GroupRequest;
 use pubsub_core::group::work::dead_letters::ALL_DEAD_LETTERS_LEVEL;
+use pubsub_core::group::work::jobs::JOB_CONTROL_LEVEL;
 use pubsub_core::group::work::{Begin, Condition, DeadLetters, SettingsChange};
 use pubsub_core::ids::{GroupId, TopicName};
 use pubsub_core::limits::{
     WORK_ACK_WAIT_MS, WORK_ATTEMPTS_MAX, WORK_CONDITION_BYTES_MAX, WORK_CONDITIONS_MAX, WORK_DELAY_MS_MAX,
 };
 use pubsub_core::peer::Start;
-use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::work::{BeginAt, WorkSettings, WorkStatus};
 
 /// Changes a group's settings for a topic, and returns them.
@@ -42,15 +41,13 @@ pub(crate) async fn configure(
         }
         let topic = service.user_topic(cx, &request.topic).await?;
         service.allow_queues().await?;
-        if request.dead_letters.is_some_and(|mode| !mode.is_own())
-            && !service.await_level(ALL_DEAD_LETTERS_LEVEL, patience()).await
-        {
-            let detail = "this cluster does not support the setting dead_letters=all yet: upgrade all brokers, \
-            then wait ten minutes";
-            return Err(ServiceError::new(ErrorCode::Unsupported, detail));
+        if request.dead_letters.is_some_and(|mode| !mode.is_own()) {
+            service.require_level(ALL_DEAD_LETTERS_LEVEL, "the setting dead_letters=all").await?;
         }
         if controls_delivery(&request) {
-            require_level(service, "the settings paused, max_in_flight and backoff").await?;
+            service
+                .require_level(JOB_CONTROL_LEVEL, "the settings paused, max_in_flight and backoff")
+                .await?;
         }
         change.begin = match request.from {
             None => None,

@@ -1,0 +1,65 @@
+//! Features that must wait until every broker supports them.
+
+use crate::service::Service;
+use crate::service::error::{ServiceError, ServiceResult};
+use pubsub_core::control::QUEUES_LEVEL;
+use pubsub_core::control::image::Image;
+use pubsub_core::ids::BrokerId;
+use pubsub_core::wire::error::ErrorCode;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a request waits for a feature level that it is the first to need.
+const LEVEL_WAIT: Duration = Duration::from_secs(2);
+
+impl Service {
+    /// Requests a feature level and waits a moment for it; a new cluster reaches it at once. Returns whether it is reached.
+    pub(crate) async fn await_level(&self, level: u16, deadline: Instant) -> bool {
+        if !self.reaches(level) {
+            let is_decided =
+                |image: &Image| image.feature_level >= level || older_broker(image, level).is_some();
+            // Boxed, because publishes contain this future and almost never wait.
+            Box::pin(self.image_where(deadline.min(Instant::now() + LEVEL_WAIT), is_decided)).await;
+        }
+        self.reaches(level)
+    }
+
+    /// As [`Service::await_level`], for a request that fails without the level.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED`, with a message that names the feature.
+    pub(crate) async fn require_level(&self, level: u16, feature: &str) -> ServiceResult<()> {
+        if self.await_level(level, Instant::now() + LEVEL_WAIT).await {
+            return Ok(());
+        }
+        let detail = format!(
+            "the cluster does not support {feature} yet (feature level {level}): all brokers must be running and \
+             upgraded, the last one at least ten minutes ago"
+        );
+        Err(ServiceError::new(ErrorCode::Unsupported, detail))
+    }
+
+    /// Has the cluster keep the state of workers and delayed records, which older brokers would lose.
+    ///
+    /// # Errors
+    /// As [`Service::require_level`].
+    pub(crate) async fn allow_queues(&self) -> ServiceResult<()> {
+        self.require_level(QUEUES_LEVEL, "work queues and delays").await
+    }
+}
+
+/// Checks that all brokers can serve a request that stores nothing. It does not raise the level, which would prevent a rollback.
+///
+/// # Errors
+/// `UNSUPPORTED` while an older broker runs.
+pub(super) fn refuse_older_brokers(image: &Image, level: u16, action: &str) -> ServiceResult<()> {
+    let Some(id) = older_broker(image, level) else { return Ok(()) };
+    let detail = format!("broker {id} is too old to {action}: upgrade it to 0.3.0 or later");
+    Err(ServiceError::new(ErrorCode::Unsupported, detail))
+}
+
+/// Returns a running broker that does not support a feature level.
+fn older_broker(image: &Image, level: u16) -> Option<BrokerId> {
+    let older = image.brokers.iter().find(|(id, entry)| image.is_alive(**id) && entry.versions.1 < level);
+    older.map(|(id, _)| *id)
+}
