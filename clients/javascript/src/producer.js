@@ -1,6 +1,6 @@
 // Publishing: once each, to whichever broker answers.
 
-import { MalformedAnswer, PartlyPublished, PubsubError, Refused, Unavailable } from './errors.js';
+import { MalformedAnswer, PartlyPublished, PubsubError, Refused, Unavailable, refusedWith } from './errors.js';
 import { FLAG, MILLISECONDS, OBJECT, ANYTHING, WHOLE, checked, oneOf, segment, shown } from './options.js';
 import { partitionOfKey, toWire } from './records.js';
 import { RECORD_OPTIONS, canShare, lacksDeduplication, sendingOf, withKey } from './sending.js';
@@ -14,6 +14,11 @@ import { randomId } from './transport.js';
  * @typedef {import('./transport.js').Reply} Reply
  * @typedef {import('./transport.js').Request} Request
  * @typedef {import('./sending.js').Sending} Sending
+ */
+
+/**
+ * The JSON of a record or a request, with and without the trace headers that the client added.
+ * @typedef {{ traced: string, untraced: string }} Wire
  */
 
 /**
@@ -149,7 +154,7 @@ export class Producer {
    */
   async publish(value, more = {}) {
     const record = { value, ...checked('publish', more, PUBLISH_OPTIONS) };
-    const [delivery] = await this.#traced([record], (records) => this.#publishOne(records[0]));
+    const [delivery] = await this.#traced([record], (records) => this.#publishOne(records[0], record));
     return delivery;
   }
 
@@ -164,7 +169,8 @@ export class Producer {
     if (typeof given === 'string' || typeof given?.[Symbol.iterator] !== 'function') {
       throw new TypeError(`publishMany takes an array of records, not ${shown(given)}`);
     }
-    return this.#traced([...given], (records) => this.#publishAll(records));
+    const untraced = [...given];
+    return this.#traced(untraced, (records) => this.#publishAll(records, untraced));
   }
 
   /** @param {NewRecord[]} records @param {(records: NewRecord[]) => Promise<Delivery[]>} publish */
@@ -173,18 +179,18 @@ export class Producer {
     return spans ? spans.send(records, publish) : publish(records);
   }
 
-  /** @param {NewRecord} record */
-  async #publishOne(record) {
-    const text = this.#textOf(record);
+  /** @param {NewRecord} record @param {NewRecord} untraced */
+  async #publishOne(record, untraced) {
+    const text = this.#textOf(record, untraced);
     const sending = sendingOf(record, this.#options);
     const until = this.#deadline();
     return this.#deliver(await this.#place(record, sending, undefined, until), undefined, text, sending, until);
   }
 
-  /** @param {NewRecord[]} records */
-  async #publishAll(records) {
+  /** @param {NewRecord[]} records @param {NewRecord[]} untraced */
+  async #publishAll(records, untraced) {
     // All before the first is sent: an invalid record must not leave the others half published.
-    const texts = records.map((record) => this.#textOf(record));
+    const texts = records.map((record, index) => this.#textOf(record, untraced[index]));
     const sendings = records.map((record) => sendingOf(record, this.#options));
     const until = this.#deadline();
     const keyless = records.some((record, index) => isOrdered(record, sendings[index])) ? await this.#nextTurn(until) : undefined;
@@ -216,7 +222,7 @@ export class Producer {
 
   /**
    * @param {number[]} indices
-   * @param {string[]} texts
+   * @param {Wire[]} texts
    * @param {Sending[]} sendings
    */
   *#pieces(indices, texts, sendings) {
@@ -224,7 +230,7 @@ export class Producer {
     let piece = [];
     let size = 0;
     for (const index of indices) {
-      const grown = texts[index].length;
+      const grown = texts[index].traced.length;
       const isFull = piece.length >= RECORDS_MAX || size + grown > CHARACTERS_MAX;
       if (piece.length > 0 && (isFull || !canShare(sendings[piece[0]], sendings[index]))) {
         yield piece;
@@ -236,27 +242,32 @@ export class Producer {
     if (piece.length > 0) yield piece;
   }
 
-  /** @param {NewRecord} record */
-  #textOf(record) {
-    return this.#transport.settings.json.stringify(toWire(record));
+  /** @param {NewRecord} record @param {NewRecord} untraced @returns {Wire} */
+  #textOf(record, untraced) {
+    const { json } = this.#transport.settings;
+    const traced = json.stringify(toWire(record));
+    return { traced, untraced: record === untraced ? traced : json.stringify(toWire(untraced)) };
   }
 
   /**
    * @param {number | undefined} partition
-   * @param {string[]} texts
+   * @param {Wire[]} texts
    * @param {Sending} sending
    */
   #sendPiece(partition, texts, sending) {
     // The same body as `publish` sends, so that either call can repeat the other.
     if (sending.isAlone) return this.#deliver(partition, undefined, texts[0], sending, this.#deadline());
-    return this.#deliver(partition, texts.length, `{"records":[${texts.join()}]}`, sending, this.#deadline());
+    const traced = `{"records":[${texts.map((text) => text.traced).join()}]}`;
+    const isTraced = texts.some((text) => text.traced !== text.untraced);
+    const untraced = isTraced ? `{"records":[${texts.map((text) => text.untraced).join()}]}` : traced;
+    return this.#deliver(partition, texts.length, { traced, untraced }, sending, this.#deadline());
   }
 
   /**
    * Sends a list of `count` records, or a single record if that is undefined, and returns one delivery for each.
    * @param {number | undefined} partition
    * @param {number | undefined} count
-   * @param {string} body
+   * @param {Wire} body
    * @param {Sending} sending
    * @param {number} until
    * @returns {Promise<Delivery[]>}
@@ -331,7 +342,7 @@ export class Producer {
   /**
    * @param {number | undefined} partition
    * @param {number} count
-   * @param {string} body
+   * @param {Wire} body
    * @param {Sending} sending
    * @param {number} until
    * @returns {Promise<Reply>}
@@ -344,14 +355,13 @@ export class Producer {
       method: 'POST',
       path: `/topics/${encodeURIComponent(this.#topic)}/publish`,
       query: { acks, timeout_ms: commitTimeoutMs, partition: fixed, delay_ms: delayMs, deliver_at_ms: deliverAtMs },
-      body,
       once: true,
       patienceMs: commitTimeoutMs + ANSWER_SLACK_MS,
       deadlineMs: until - begun,
     };
-    if (isDelayed && this.#idempotent && idempotencyKey === undefined) return this.#sendWithGeneratedKey(plain, until);
+    if (isDelayed && this.#idempotent && idempotencyKey === undefined) return this.#sendWithGeneratedKey(plain, body, until);
     const request = idempotencyKey === undefined ? plain : withKey(plain, idempotencyKey);
-    if (!this.#idempotent || partition === undefined || isDelayed) return this.#transport.send(request);
+    if (!this.#idempotent || partition === undefined || isDelayed) return this.#post(request, body);
     const lane = this.#lanes.get(partition) ?? new Lane(this.#id);
     this.#lanes.set(partition, lane);
     return lane.inTurn(async () => {
@@ -359,28 +369,47 @@ export class Producer {
       if (begun < until && now >= until) throw new Unavailable(0, now - begun, 'the deadline passed while waiting for earlier publishes');
       const due = { ...request, deadlineMs: until - now };
       // A record with an idempotency key has no sequence number, but waits for its turn: records of one key stay in order.
-      return idempotencyKey === undefined ? this.#sendInSequence(due, lane, partition, count) : this.#transport.send(due);
+      return idempotencyKey === undefined ? this.#sendInSequence(due, body, lane, partition, count) : this.#post(due, body);
     });
   }
 
-  /** Makes a delayed publish safe to retry, if the cluster supports idempotency keys. @param {Request} request @param {number} until */
-  async #sendWithGeneratedKey(request, until) {
+  /**
+   * Sends a body. Trace headers must not make a publish fail, and only brokers know the topic's current size limit.
+   * @param {Request} request
+   * @param {Wire} body
+   */
+  async #post(request, { traced, untraced }) {
+    try {
+      return await this.#transport.send({ ...request, body: traced });
+    } catch (error) {
+      if (untraced === traced || !refusedWith(error, ['RECORD_TOO_LARGE'])) throw error;
+    }
+    return this.#transport.send({ ...request, body: untraced });
+  }
+
+  /**
+   * Makes a delayed publish safe to retry, if the cluster supports idempotency keys.
+   * @param {Request} request
+   * @param {Wire} body
+   * @param {number} until
+   */
+  async #sendWithGeneratedKey(request, body, until) {
     if (performance.now() >= this.#generateKeysFrom) {
       try {
-        return await this.#transport.send(withKey(request, randomId()));
+        return await this.#post(withKey(request, randomId()), body);
       } catch (error) {
         if (!lacksDeduplication(error)) throw error;
       }
       this.#generateKeysFrom = performance.now() + UPGRADE_CHECK_EVERY_MS;
     }
-    return this.#transport.send({ ...request, deadlineMs: until - performance.now() });
+    return this.#post({ ...request, deadlineMs: until - performance.now() }, body);
   }
 
-  /** @param {Request} request @param {Lane} lane @param {number} partition @param {number} count */
-  async #sendInSequence(request, lane, partition, count) {
+  /** @param {Request} request @param {Wire} body @param {Lane} lane @param {number} partition @param {number} count */
+  async #sendInSequence(request, body, lane, partition, count) {
     const query = { ...request.query, partition, partitioner: this.#partitioner };
     try {
-      const reply = await this.#transport.send({ ...request, query, headers: lane.begin(count), once: false });
+      const reply = await this.#post({ ...request, query, headers: lane.begin(count), once: false }, body);
       lane.stored(count);
       return reply;
     } catch (error) {

@@ -222,6 +222,16 @@ describe('with OpenTelemetry, registered after the client was created', () => {
     });
   });
 
+  test('trace headers are left out if a record fits only without them', options, async () => {
+    const topic = await newTopic();
+    const [producer, large] = [client.producer(topic), 'x'.repeat(2 ** 20 - 20)];
+    await producer.publish(large);
+    await producer.publishMany(recordsOf([large, 'small']));
+    await assert.rejects(producer.publish(large + 'x'.repeat(21)), { code: 'RECORD_TOO_LARGE' });
+    const found = (await take(topic, 3)).map(({ offset, headers }) => [offset, Object.keys(headers)]);
+    assert.deepEqual(found, [[0, []], [1, []], [2, ['traceparent']]]);
+  });
+
   test('every way of reading links to the records', options, async () => {
     const topic = await newTopic();
     await client.producer(topic).publishMany([{ value: 1 }, { value: 2, headers: FOREIGN }, { value: 3, headers: { traceparent: 5 } }]);

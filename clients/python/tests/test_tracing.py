@@ -20,6 +20,7 @@ from pubsub_client import (
     Client,
     DeadLetter,
     NewRecord,
+    RecordTooLarge,
     Release,
     Retry,
     TopicNotFound,
@@ -102,6 +103,22 @@ def test_one_trace_follows_a_delay_a_retry_a_dead_letter_and_a_redrive(cluster, 
         "messaging.pubsub.delivery_attempt": 2,
         "error.type": "DeadLetter",
     }
+
+
+def test_trace_headers_are_left_out_if_a_record_fits_only_without_them(client, topic, spans):
+    producer, large = client.producer(topic), "x" * ((1 << 20) - 20)
+    producer.publish(large)
+    producer.publish_many([large, "small"])
+    with pytest.raises(RecordTooLarge):
+        producer.publish(large + "x" * 21)
+    taken = []
+
+    def has_all():
+        taken.extend(client.take(topic, topic))
+        return len(taken) == 3 or None
+
+    eventually("three jobs", has_all)
+    assert [(record.offset, list(record.headers)) for record in taken] == [(0, []), (1, []), (2, ["traceparent"])]
 
 
 def test_every_way_of_reading_links_to_the_records(client, topic, spans):

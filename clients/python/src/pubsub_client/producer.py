@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import random
 import time
 import uuid
@@ -17,6 +18,7 @@ from .errors import (
     OutcomeUnknown,
     PartitionNotFound,
     PubsubError,
+    RecordTooLarge,
     Refused,
     TopicNotFound,
     Unavailable,
@@ -133,6 +135,26 @@ class _Lane:
         self.uncertain = False
 
 
+@dataclass(frozen=True)
+class _Body:
+    """The JSON of a record or a request, with and without the trace headers that the client added."""
+
+    traced: bytes
+    untraced: bytes
+
+    @staticmethod
+    def of(traced: NewRecord, given: NewRecord) -> _Body:
+        wire = to_json(traced.wire())
+        return _Body(wire, wire if traced is given else to_json(given.wire()))
+
+    @staticmethod
+    def joined(records: Sequence[_Body]) -> _Body:
+        traced = b'{"records":[' + b",".join(record.traced for record in records) + b"]}"
+        if all(record.traced is record.untraced for record in records):
+            return _Body(traced, traced)
+        return _Body(traced, b'{"records":[' + b",".join(record.untraced for record in records) + b"]}")
+
+
 class ProducerCore:
     """The steps of publishing to one topic, for threads and for asyncio."""
 
@@ -162,22 +184,22 @@ class ProducerCore:
         """Publish a batch, or a single record, in a span if the application is traced."""
         if self._runtime != runtime():
             self._begin()
-        publish = self._publish_many if is_batch else self._publish_one
+        publish = functools.partial(self._publish_many if is_batch else self._publish_one, records)
         spans = spans_of(self._transport, self._topic) if records else None
         return (yield from spans.send(records, publish) if spans else publish(records))
 
-    def _publish_one(self, records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
+    def _publish_one(self, given: Sequence[NewRecord], records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
         [record] = records
-        body, sending = to_json(record.wire()), self._sending(record)
+        body, sending = _Body.of(record, given[0]), self._sending(record)
         tries = self._tries()
         partitions = (yield from self._count(tries)) if _is_ordered(record, sending) else 0
         partition = self._place(record, sending, partitions, self._turn() if record.key is None else 0)
         return (yield from self._deliver(partition, None, body, sending, tries))
 
-    def _publish_many(self, records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
+    def _publish_many(self, given: Sequence[NewRecord], records: Sequence[NewRecord]) -> Steps[list[Delivery]]:
         """Publish records, in as few requests as fit; those of one key stay in order."""
         # All before the first is sent: an invalid record must not leave the others half published.
-        wires = [to_json(record.wire()) for record in records]
+        wires = [_Body.of(record, given[index]) for index, record in enumerate(records)]
         sendings = [self._sending(record) for record in records]
         shares: dict[Optional[int], list[int]] = {}
         partitions = (yield from self._count(self._tries())) if any(map(_is_ordered, records, sendings)) else 0
@@ -208,14 +230,14 @@ class ProducerCore:
             raise ValueError(f"acks is {self._settings.acks!r}: a delay requires acks='all'")
         return sending
 
-    def _send_piece(self, partition: Optional[int], wires: list[bytes], sending: Sending) -> Steps[list[Delivery]]:
+    def _send_piece(self, partition: Optional[int], wires: list[_Body], sending: Sending) -> Steps[list[Delivery]]:
         if sending.is_alone:
             # The same body as `publish` sends, so that either call can repeat the other.
             return self._deliver(partition, None, wires[0], sending, self._tries())
-        return self._deliver(partition, len(wires), b'{"records":[' + b",".join(wires) + b"]}", sending, self._tries())
+        return self._deliver(partition, len(wires), _Body.joined(wires), sending, self._tries())
 
     def _deliver(
-        self, partition: Optional[int], count: Optional[int], body: bytes, sending: Sending, tries: Backoff
+        self, partition: Optional[int], count: Optional[int], body: _Body, sending: Sending, tries: Backoff
     ) -> Steps[list[Delivery]]:
         """Send a list of `count` records, or a single record if that is None, and return one delivery for each."""
         reply = yield from self._send(partition, count or 1, body, sending, tries)
@@ -276,7 +298,7 @@ class ProducerCore:
         self._partitions, self._counted = known, time.monotonic()
         return known
 
-    def _send(self, partition: Optional[int], count: int, body: bytes, sending: Sending, tries: Backoff) -> Steps[Reply]:
+    def _send(self, partition: Optional[int], count: int, body: _Body, sending: Sending, tries: Backoff) -> Steps[Reply]:
         request = Request(
             "POST",
             f"/topics/{segment(self._topic)}/publish",
@@ -287,7 +309,6 @@ class ProducerCore:
                 "partition": self._settings.partition,
                 **sending.query(),
             },
-            body,
             repeatable=False,
             patience=self._settings.commit_timeout + _ANSWER_SLACK,
             deadline=tries.left(),
@@ -295,35 +316,44 @@ class ProducerCore:
         if sending.idempotency_key is not None:
             request = _with_key(request, sending.idempotency_key)
         elif sending.is_delayed and self._idempotent:
-            return (yield from self._send_with_generated_key(request, tries))
+            return (yield from self._send_with_generated_key(request, body, tries))
         if not self._idempotent or partition is None or sending.is_delayed:
-            return (yield from self._transport.send(request))
+            return (yield from self._post(request, body))
         lane = self._lanes.setdefault(partition, _Lane())
         yield from _take(lane.turn, tries)
         try:
             request = replace(request, deadline=tries.left())
             if sending.idempotency_key is not None:
                 # It has no sequence number, but waits for its turn: records of one key stay in order.
-                return (yield from self._transport.send(request))
-            return (yield from self._send_in_sequence(request, lane, partition, count))
+                return (yield from self._post(request, body))
+            return (yield from self._send_in_sequence(request, body, lane, partition, count))
         finally:
             lane.turn.give_back()
 
-    def _send_with_generated_key(self, request: Request, tries: Backoff) -> Steps[Reply]:
+    def _post(self, request: Request, body: _Body) -> Steps[Reply]:
+        """Send a body. Trace headers must not make a publish fail, and only brokers know the topic's current size limit."""
+        try:
+            return (yield from self._transport.send(replace(request, body=body.traced)))
+        except RecordTooLarge:
+            if body.untraced == body.traced:
+                raise
+        return (yield from self._transport.send(replace(request, body=body.untraced)))
+
+    def _send_with_generated_key(self, request: Request, body: _Body, tries: Backoff) -> Steps[Reply]:
         """Make a delayed publish safe to retry, if the cluster supports idempotency keys."""
         if time.monotonic() >= self._generate_keys_from:
             try:
-                return (yield from self._transport.send(_with_key(request, str(uuid.uuid4()))))
+                return (yield from self._post(_with_key(request, str(uuid.uuid4())), body))
             except Refused as error:
                 if not lacks_deduplication(error):
                     raise
             self._generate_keys_from = time.monotonic() + _UPGRADE_CHECK_EVERY
-        return (yield from self._transport.send(replace(request, deadline=tries.left())))
+        return (yield from self._post(replace(request, deadline=tries.left()), body))
 
-    def _send_in_sequence(self, request: Request, lane: _Lane, partition: int, count: int) -> Steps[Reply]:
+    def _send_in_sequence(self, request: Request, body: _Body, lane: _Lane, partition: int, count: int) -> Steps[Reply]:
         query = {**request.query, "partition": partition, "partitioner": self._partitioner}
         try:
-            reply = yield from self._transport.send(replace(request, query=query, headers=lane.begin(count), repeatable=True))
+            reply = yield from self._post(replace(request, query=query, headers=lane.begin(count), repeatable=True), body)
             lane.stored(count)
             return reply
         except (OutcomeUnknown, MalformedAnswer, Unavailable):
@@ -359,11 +389,11 @@ def _take(turn: Turn, tries: Backoff) -> Steps[None]:
         raise Unavailable(0, tries.elapsed(), "the deadline passed while waiting for earlier publishes")
 
 
-def _pieces(indices: Sequence[int], wires: Sequence[bytes], sendings: Sequence[Sending]) -> Iterable[list[int]]:
+def _pieces(indices: Sequence[int], wires: Sequence[_Body], sendings: Sequence[Sending]) -> Iterable[list[int]]:
     piece: list[int] = []
     size = 0
     for index in indices:
-        grown, sending = len(wires[index]), sendings[index]
+        grown, sending = len(wires[index].traced), sendings[index]
         is_full = len(piece) >= _RECORDS_MAX or size + grown > _BYTES_MAX
         if piece and (is_full or sending.is_alone or sending != sendings[piece[0]]):
             yield piece
