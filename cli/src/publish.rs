@@ -136,12 +136,6 @@ impl PublishArgs {
             _ => Content::Text,
         }
     }
-
-    /// Returns when the record is due, if the input is one value with a delay or a time.
-    fn single_due(&self) -> Option<Due> {
-        let after = self.delay.filter(|delay| delay.as_millis() > 0).map(Due::After);
-        self.at.map(Due::At).or(after).filter(|_| self.values.len() == 1 && !self.keep_partitions)
-    }
 }
 
 /// What a publish waits for.
@@ -237,7 +231,6 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
         halt_on_failure: !typed,
         ..ProducerConfig::default()
     };
-    let single_due = args.single_due();
     let mut lines = if args.values.is_empty() {
         Lines::open(if from_stdin { None } else { args.file.as_deref() }, reading)?
     } else {
@@ -247,9 +240,6 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     let producer = args.at.map(|at| producer.with_due(Due::At(at))).unwrap_or(producer);
     if let Some(key) = &args.idempotency_key {
         return once::publish(&producer, key, (lines, &recipe), args.quiet).await;
-    }
-    if let Some(due) = single_due {
-        return once::schedule(&producer, due, (lines, &recipe), args.quiet).await;
     }
     let producer = producer.into_batch_producer();
     if typed {

@@ -1,12 +1,11 @@
-//! Input that is published as one request: with `--idempotency-key`, and a single delayed value. The id of a delayed request
-//! is printed to standard output.
+//! `pubsub publish --idempotency-key`: the whole input is one request, which the brokers store once.
 
 use super::failure_at;
 use super::lines::{Bad, Line, Lines};
 use super::recipe::Recipe;
 use crate::exit::Failure;
 use crate::signals::say;
-use pubsub_client::producer::{Due, IdempotencyKey, Producer, PublishError};
+use pubsub_client::producer::{IdempotencyKey, Producer, PublishError};
 use pubsub_core::limits::{BODY_BYTES_MAX, JSON_RECORDS_MAX};
 
 /// Reads all input, and publishes it unless it was published with this key before.
@@ -41,29 +40,6 @@ pub(super) async fn publish(
         say(&format!("acked {} records{note}", records.len()));
     }
     if let Some(id) = &published.delay_id {
-        crate::output::line(id);
-    }
-    Ok(())
-}
-
-/// Publishes the only value of the input, to be delivered when it is due.
-pub(super) async fn schedule(
-    producer: &Producer,
-    due: Due,
-    (mut lines, recipe): (Lines, &Recipe),
-    quiet: bool,
-) -> Result<(), Failure> {
-    let Some(Line { number: line, bytes }) = lines.next().await.map_err(failure_at)? else { return Ok(()) };
-    let parsed = recipe.record(&bytes).map_err(|refusal| failure_at(Bad { line, refusal }))?;
-    let Some((_, record)) = parsed else { return Ok(()) };
-    let scheduled = producer.schedule(&[record], due).await.map_err(|error| match error {
-        PublishError::No(error) | PublishError::Unknown(error) => Failure::from(error),
-        PublishError::TooLarge { .. } | PublishError::Closed => Failure::local(error.to_string()),
-    })?;
-    if !quiet {
-        say("acked 1 records");
-    }
-    if let Some(id) = &scheduled.id {
         crate::output::line(id);
     }
     Ok(())

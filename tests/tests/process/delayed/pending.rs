@@ -253,8 +253,6 @@ async fn the_client_and_the_command_line_schedule_list_and_cancel() {
     assert!(pubsub(&["delayed", "cancel", name, &delayed.id.unwrap()]).await.starts_with("cancelled 1 "));
     assert!(pubsub(&["delayed", "cancel", name, "--all"]).await.starts_with("cancelled 1 "));
     assert_eq!(client.admin().count_delayed(name).await.unwrap(), 0);
-    let single = pubsub(&["publish", name, "one", "--delay", "1h"]).await;
-    assert!(pubsub(&["delayed", "cancel", name, single.trim()]).await.starts_with("cancelled 1 "));
     let keyed = pubsub(&["publish", name, "one", "two", "--delay", "1h", "--idempotency-key", "a"]).await;
     assert!(pubsub(&["delayed", "cancel", name, keyed.trim()]).await.starts_with("cancelled 2 "));
 }
