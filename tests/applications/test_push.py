@@ -120,14 +120,15 @@ def test_a_cloudevent_from_kafka_arrives_as_the_same_event(broker, topic, endpoi
     producer = Producer({"bootstrap.servers": broker.kafka[0]})
     for message in messages:
         producer.produce(topic, message.value or None, headers=message.headers)
-    producer.produce(topic, b'"12"', headers=messages[0].headers)
+    for text in (b'"12"', b'"[draft] order"'):
+        producer.produce(topic, text, headers=messages[0].headers)
     assert producer.flush(60) == 0
     endpoint.start()
     work("--until-empty").finish()
 
     received = [event_of(request) for request in endpoint.requests]
     assert [event.get_attributes() for event in received[:5]] == [event.get_attributes() for event in events]
-    assert [event.get_data() for event in received] == [*(event.get_data() for event in events), "12"]
+    assert [event.get_data() for event in received] == [*(event.get_data() for event in events), "12", "[draft] order"]
 
 
 def test_record_headers_cannot_become_http_headers(client, topic, endpoint, work):

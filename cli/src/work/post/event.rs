@@ -142,12 +142,16 @@ fn event_content(record: &ReadRecord, declared_type: Option<String>) -> (String,
         // In Kafka, an event without data is a record without a value.
         _ if record.value.get() == "null" => Vec::new(),
         // Brokers return text and JSON strings alike. Unless it is a serialized document, this one needs its quotes.
-        text if is_json && !matches!(text.trim_ascii_start().first(), Some(b'{' | b'[')) => {
-            record.value.get().as_bytes().to_vec()
-        }
+        text if is_json && !is_document(&text) => record.value.get().as_bytes().to_vec(),
         bytes => bytes,
     };
     (media_type, body)
+}
+
+/// Returns whether text is a JSON object or array.
+fn is_document(text: &[u8]) -> bool {
+    matches!(text.trim_ascii_start().first(), Some(b'{' | b'['))
+        && serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok()
 }
 
 /// Returns the headers that describe the record and the attempt.
