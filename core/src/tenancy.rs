@@ -1,4 +1,5 @@
-//! Keeping apart the ids that clients choose, where tenants share a topic: producer ids, and consumers without a group.
+//! Keeping apart the ids that clients choose, where tenants share a topic: producer ids, and consumers without a group. The ids
+//! of delayed publishes, which brokers choose, show whose they are.
 //!
 //! A tenant's ids are translated before they reach a partition or a coordinator, which therefore know nothing about tenants.
 
@@ -28,6 +29,19 @@ fn producer_id(tenant: &str, producer: Producer) -> Uuid {
     let id = uuid::Builder::from_custom_bytes(*digest.first_chunk().expect("32 bytes")).into_uuid();
     // Kafka producers have their own rules for sequences, and numbers of 63 bits.
     if producer.is_kafka() { Producer::kafka_id(id.as_u64_pair().0 >> 1) } else { id }
+}
+
+/// Returns the id of a delayed publish with its last four bytes replaced by a tenant's tag.
+pub fn tagged_publish(tenant: &str, id: Uuid) -> Uuid {
+    let mut bytes = id.into_bytes();
+    let (unique, tag) = bytes.split_at_mut(12);
+    tag.copy_from_slice(&Sha256::new().chain_update(unique).chain_update(tenant).finalize()[..4]);
+    Uuid::from_bytes(bytes)
+}
+
+/// Returns whether a delayed publish has this tenant's tag. Tagging a foreign id does not help, because that makes it another id.
+pub fn is_publish_of(tenant: &str, id: Uuid) -> bool {
+    tagged_publish(tenant, id) == id
 }
 
 /// Returns the id under which a tenant's offsets for a consumer are stored, or those that it commits without any id.
@@ -120,6 +134,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_delayed_publish_belongs_only_to_the_tenant_that_tagged_it(number: u128) {
+            let id = tagged_publish("a", Uuid::from_u128(number));
+            prop_assert!(is_publish_of("a", id) && !is_publish_of("b", id));
+            prop_assert_eq!(id.as_u128() >> 32, number >> 32);
+        }
+
         #[test]
         fn a_producer_id_is_stable_within_a_tenant_and_differs_between_tenants(number in 1u64..1 << 63, is_kafka: bool) {
             let id = if is_kafka { Producer::kafka_id(number) } else { Uuid::from_u128(number.into()) };

@@ -142,7 +142,10 @@ impl Service {
         cx.may_publish(name)?;
         let topic = self.user_topic(cx, name).await?;
         let cancelled = match Uuid::try_parse(id) {
-            Ok(id) => self.cancel_matching(topic.id, Some(id)).await?,
+            Ok(id) => {
+                cx.may_cancel(name, id)?;
+                self.cancel_matching(topic.id, Some(id)).await?
+            }
             Err(_) => 0,
         };
         if cancelled > 0 {

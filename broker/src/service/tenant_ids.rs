@@ -1,4 +1,4 @@
-//! Translating the producer ids and consumer ids of a caller that belongs to a tenant; see [`pubsub_core::tenancy`].
+//! Translating the producer, consumer and publish ids of a caller that belongs to a tenant; see [`pubsub_core::tenancy`].
 
 use crate::service::context::Context;
 use crate::service::error::{ServiceError, ServiceResult};
@@ -8,9 +8,11 @@ use pubsub_core::group::{GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::ConsumerId;
 use pubsub_core::record::Batch;
 use pubsub_core::tenancy::{
-    RESERVED_CONSUMERS, inherit_offsets, lacks_offsets, scoped_batch, scoped_consumer, tenant_of_reader,
+    RESERVED_CONSUMERS, inherit_offsets, is_publish_of, lacks_offsets, scoped_batch, scoped_consumer,
+    tagged_publish, tenant_of_reader,
 };
 use pubsub_core::wire::error::ErrorCode;
+use uuid::Uuid;
 
 impl Context {
     /// Returns a batch whose producer id no other tenant can use.
@@ -19,6 +21,24 @@ impl Context {
             Some(tenant) => scoped_batch(&tenant, batch),
             None => batch,
         }
+    }
+
+    /// Returns the id for a delayed publish, which other tenants can list but not use.
+    pub(crate) fn own_publish(&self, id: Uuid) -> Uuid {
+        self.principal.tenant().map_or(id, |tenant| tagged_publish(&tenant, id))
+    }
+
+    /// Checks that a member of a tenant cancels only what its tenant has published, unless it manages the topic.
+    pub(super) fn may_cancel(&self, topic: &str, id: Uuid) -> ServiceResult<()> {
+        if self.principal.tenant().is_none_or(|tenant| is_publish_of(&tenant, id))
+            || self.principal.holds(Action::Manage, What::Topic(topic))
+        {
+            return Ok(());
+        }
+        let detail = format!(
+            "this id is not from a delayed publish of the caller's tenant: cancelling it needs `manage` on topic {topic}"
+        );
+        Err(ServiceError::new(ErrorCode::Forbidden, detail))
     }
 
     /// Sends a join or a commit with `ask`. Without a group, it is about the offsets of the caller's tenant.

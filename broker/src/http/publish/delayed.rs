@@ -93,7 +93,7 @@ impl Publish<'_> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;
         let id = self.claim.map_or_else(Uuid::new_v4, |claim| claim.request_id(topic.id));
-        Ok(Place { topic, schedule, id, known_at })
+        Ok(Place { topic, schedule, id: self.cx.own_publish(id), known_at })
     }
 
     /// Puts records where they wait, given the index of the first one in the request.

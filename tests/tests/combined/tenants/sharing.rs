@@ -115,6 +115,28 @@ async fn the_same_idempotency_key_is_another_key_in_each_tenant() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_cancels_the_delayed_records_of_others_only_if_it_manages_the_topic() -> Result<()> {
+    let cluster = CLUSTER.get().await;
+    let it = Sharing::new(&cluster, "delays").await?;
+    let grant =
+        json!({"service_accounts": ["delays-guest/*"], "topics": [it.topic], "allow": ["publish", "read"]});
+    it.admin.call(1, "PUT /admin/grants/delays-guest", &grant).await?;
+    let guest = tenant(&it.admin, "delays-guest", json!({})).await?;
+    let schedule = async |caller: &Caller| {
+        let publish = format!("POST /topics/{}/publish?delay_ms=3600000", it.topic);
+        let scheduled = caller.call(2, &publish, &json!({"value": 1})).await?;
+        anyhow::Ok(format!("DELETE /topics/{}/delayed/{}", it.topic, scheduled["id"].as_str().unwrap()))
+    };
+    for other in [&it.b, &it.plain] {
+        let cancel = schedule(other).await?;
+        guest.send(3, &cancel, NO_BODY).await?.expect_problem(403, "FORBIDDEN");
+        assert_eq!(it.a.call(1, &cancel, NO_BODY).await?["cancelled"], 1);
+    }
+    assert_eq!(guest.call(3, &schedule(&guest).await?, NO_BODY).await?["cancelled"], 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_can_neither_write_in_nor_fence_the_transaction_of_another() -> Result<()> {
     let cluster = CLUSTER.get().await;
     for (name, version) in [("version1", Version::One), ("version2", Version::Two)] {
