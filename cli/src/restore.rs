@@ -99,6 +99,8 @@ struct RestoredTopic {
     topic: String,
     partitions: u32,
     records: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delayed_records: Option<u64>,
     /// Partitions whose records have smaller offsets than they had, and by how much.
     moved: Vec<MovedPartition>,
 }
@@ -430,6 +432,7 @@ fn outcome(Target { topic, republished, .. }: Target<'_>) -> RestoredTopic {
         topic: topic.name.clone(),
         partitions: topic.partitions,
         records: topic.records(),
+        delayed_records: topic.delayed_records,
         moved: moved.map(|log| MovedPartition { partition: log.partition, by: log.start }).collect(),
     }
 }
@@ -447,5 +450,7 @@ fn restored_table(restored: &Restored) -> String {
     }
     let Restored { groups, grants, tenants, .. } = restored;
     let tenants = if *tenants == 0 { String::new() } else { format!(", {tenants} tenant(s)") };
-    format!("{rows}\n\nand {groups} consumer group(s){tenants} and {grants} grant(s)")
+    let delayed: u64 = restored.topics.iter().filter_map(|topic| topic.delayed_records).sum();
+    let delayed = if delayed == 0 { String::new() } else { format!(", {delayed} delayed record(s)") };
+    format!("{rows}\n\nand {groups} consumer group(s){delayed}{tenants} and {grants} grant(s)")
 }

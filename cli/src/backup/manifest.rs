@@ -106,7 +106,7 @@ pub(crate) struct SavedTopic {
     pub(crate) delayed: Option<SavedFile>,
     /// The number of records in those lines.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) delayed_records: Option<u64>,
+    pub(crate) delayed_records: Option<u64>,
     /// Where partitions ended when their delayed records were saved. What comes after may be those records again.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ends: BTreeMap<u32, Offset>,

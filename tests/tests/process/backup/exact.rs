@@ -228,7 +228,8 @@ async fn delayed_records_are_published_once_and_when_they_were_due() {
     let saved = dir.path().to_str().unwrap();
     done(&pubsub(&source, &["backup", saved, "-q"]).await);
     for _ in 0..2 {
-        done(&pubsub(&target, &["restore", saved, "-q"]).await);
+        let restored = done(&pubsub(&target, &["restore", saved, "-q", "-o", "json"]).await);
+        assert!(restored["topics"][0]["delayed_records"].as_u64().unwrap() >= 1, "{restored}");
     }
     let published = eventually("the delayed records are published", PATIENCE, async || {
         let all = [records(&target, "timed", 0).await, records(&target, "timed", 1).await].concat();
