@@ -52,6 +52,8 @@ async fn assert_returned_once(queue: &Queue, count: u64) {
 async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     let cluster = Arc::new(Cluster::ready(Settings::default()).await);
     let queue = Queue::create(&cluster, "rf=1&partitions=2&owner_id=3").await;
+    // The first redrive raises the feature level, which needs all brokers.
+    assert_eq!(queue.redrive().await, (0, 0, 0));
     let name = format!("{}.dead", queue.topic.name);
     queue.call("POST /admin/topics?wait=ready", json!({"name": name, "rf": 3, "partitions": 2})).await;
     for (partition, offsets) in [(0, 0..4), (1, 4..6)] {
