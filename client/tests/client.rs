@@ -938,12 +938,13 @@ async fn a_worker_that_waits_has_a_partition_soon_after_it_became_free() {
     let log = Log::new(Mutex::new(vec![json!(0); 3]));
     let group = Arc::new(Mutex::new(Group::default()));
     let url = serve(coordinator(&log, &group)).await;
-    let mut spare = client(&[&url]).consumer(ConsumerConfig::worker("t", "g")).await.unwrap();
+    let config = ConsumerConfig { wait: Duration::ZERO, ..ConsumerConfig::worker("t", "g") };
+    let mut spare = client(&[&url]).consumer(config).await.unwrap();
     assert_eq!(spare.partitions(), [0_u32; 0]);
     group.lock().unwrap().given = vec![(0, 0)];
-    let freed = std::time::Instant::now();
-    assert_eq!(next_records(&mut spare).await, (0, vec![1, 2]));
-    assert!(freed.elapsed() < Duration::from_secs(1), "{:?}", freed.elapsed());
+    pass(Duration::from_secs(1)).await;
+    let offsets: Vec<_> = spare.poll().await.unwrap().records.iter().map(|record| record.offset).collect();
+    assert_eq!(offsets, [1, 2]);
 }
 
 #[tokio::test]

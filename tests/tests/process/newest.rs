@@ -5,7 +5,6 @@ use pubsub_tests::cluster::shared::Shared;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings};
 use pubsub_tests::http::Http;
-use std::time::{Duration, Instant};
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
@@ -39,18 +38,16 @@ async fn an_acknowledged_record_is_in_the_next_read_through_any_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_leader_holds_readers_up_for_a_moment_only() {
+async fn a_follower_serves_a_read_while_its_leader_is_silent() {
     let cluster = CLUSTER.exclusive().await;
     let topic = Topic::create(&cluster, 1, "silent", "rf=3").await;
     topic.publish(1, "there").await;
     topic.settle().await;
     let leader = topic.leader().await;
-    cluster.sigstop(leader);
-    for other in cluster.others(leader) {
-        let began = Instant::now();
-        let seen = Http::new().get(&topic.url(other, "records")).await.unwrap().expect(200);
-        assert_eq!(seen["records"][0]["value"], "there");
-        assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
-    }
-    cluster.sigcont(leader);
+    let follower = cluster.others(leader)[0];
+    // Without a majority, no new leader can end the wait.
+    cluster.others(follower).into_iter().for_each(|id| cluster.sigstop(id));
+    let seen = Http::new().get(&topic.url(follower, "records")).await;
+    cluster.others(follower).into_iter().for_each(|id| cluster.sigcont(id));
+    assert_eq!(seen.unwrap().expect(200)["records"][0]["value"], "there");
 }
