@@ -114,6 +114,26 @@ fn a_record_that_waits_for_long_does_not_keep_the_log_from_being_trimmed() {
 }
 
 #[test]
+fn a_late_done_for_a_partly_moved_delivery_repeats_nothing() {
+    let mut world = World::new();
+    (0..3).for_each(|number| world.publish(number % 2, number, At { due_ms: 0, now_ms: 1 }));
+    (0..2).for_each(|_| world.step(usize::MAX, true));
+    // The first leader stores records 0 and 2, and is deposed before it logs them as done.
+    world.advance(0);
+    world.restart();
+    world.step(usize::MAX, true);
+    world.end_flight(2, Outcome::Failed);
+    (0..5).for_each(|_| world.append(filler()));
+    world.step(usize::MAX, true);
+    assert_eq!(world.claimed_moves, 1, "the move stops at record 1, whose delivery is in flight");
+    world.advance(0);
+    world.learn(false);
+    assert_eq!(world.later.pending().publishes(), 2, "the late record misses the moved one");
+    world.finish();
+    assert_eq!((world.numbers(), world.later.pending().publishes()), (vec![0, 2, 1], 0));
+}
+
+#[test]
 fn one_producer_serves_a_partition_until_somebody_fences_it() {
     let mut world = World::new();
     for number in 0..5 {
