@@ -407,8 +407,8 @@ pub enum GroupError {
     Works,
     /// Consumers cannot be paused.
     #[error(
-        "only a work queue can be paused, and this group reads the topic as a consumer group: stop its consumers \
-         instead"
+        "only a work queue can be paused or resumed, and this group reads the topic as a consumer group: stop or \
+         start its consumers instead"
     )]
     NotPausable,
     /// Consumers would not obey the pause.

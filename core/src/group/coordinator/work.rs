@@ -258,7 +258,10 @@ impl Groups {
             // The change must apply to what the topic inherits, which is known only with the metadata.
             return Err(GroupError::Unavailable);
         }
-        if change.paused == Some(true) && self.has_consumers(&group, topic) {
+        // Resuming alone must not turn a consumer group into a work queue.
+        let only_resumes = change == SettingsChange { paused: Some(false), ..SettingsChange::default() }
+            && !self.work.topics.contains_key(&(group.clone(), topic));
+        if (change.paused == Some(true) || only_resumes) && self.has_consumers(&group, topic) {
             return Err(GroupError::NotPausable);
         }
         if let Some(Begin::Ends(ends)) = &change.begin {

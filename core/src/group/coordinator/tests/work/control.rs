@@ -121,6 +121,21 @@ fn a_group_of_consumers_cannot_be_paused_even_while_they_are_stopped() {
 }
 
 #[test]
+fn resuming_a_group_of_consumers_does_not_make_it_a_work_queue() {
+    let mut shop = shop(&[None]);
+    shop.request(commit(Some("gone"), None, 0)).unwrap();
+    assert_eq!(shop.pause(false), Err(GroupError::NotPausable));
+    assert_eq!(shop.pause(true), Err(GroupError::NotPausable));
+    // A restore and the operator send all settings.
+    shop.configure(SettingsChange {
+        paused: Some(false),
+        max_attempts: Some(2),
+        ..SettingsChange::default()
+    });
+    shop.pause(false).unwrap();
+}
+
+#[test]
 fn partitions_share_the_concurrency_limit_evenly() {
     let mut shop = shop(&[None; 50]);
     shop.partitions = 10;
