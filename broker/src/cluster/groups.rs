@@ -12,6 +12,7 @@ pub(crate) use topic::coordinator;
 use crate::cluster::control::ControlHandle;
 use crate::peer::link::{LinkError, Links};
 use bytes::Bytes;
+use futures::future::{join_all, try_join_all};
 use pubsub_core::group::coordinator::{Groups, Input, Places, partition_of};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest, Reader};
 use pubsub_core::ids::{BrokerId, LeaderEpoch};
@@ -94,14 +95,14 @@ impl GroupsHandle {
     async fn list(&self, request: &GroupRequest) -> Answer {
         let image = self.control.images.borrow().clone().ok_or(GroupError::Unavailable)?;
         let Some((_, topic)) = groups_topic(&image) else { return self.list_here(request).await };
-        // A list without the groups of a partition that nobody leads would say that they are gone.
-        let leaders: Option<BTreeSet<BrokerId>> =
-            topic.partitions.iter().map(|partition| partition.leader).collect();
-        let list = async |leader| match leader == self.me {
-            true => self.list_here(request).await,
-            false => self.remote(leader, request).await,
+        let leaders: BTreeSet<_> = topic.partitions.iter().map(|partition| partition.leader).collect();
+        let list = async |leader| match leader {
+            // A list without the groups of a partition that nobody leads would say that they are gone.
+            None => Err(GroupError::Unavailable),
+            Some(leader) if leader == self.me => self.list_here(request).await,
+            Some(leader) => self.remote(leader, request).await,
         };
-        listed(request, leaders.ok_or(GroupError::Unavailable)?.into_iter().map(list)).await
+        listed(request, leaders.into_iter().map(list)).await
     }
 
     async fn ask_here(&self, partition: u32, request: GroupRequest) -> Answer {
@@ -155,7 +156,12 @@ fn is_list(request: &GroupRequest) -> bool {
 /// Merges the lists of several coordinators.
 async fn listed(request: &GroupRequest, lists: impl Iterator<Item = impl Future<Output = Answer>>) -> Answer {
     let (mut names, mut all_active, mut transactions) = (BTreeSet::new(), Vec::new(), BTreeMap::new());
-    for list in futures::future::try_join_all(lists).await? {
+    let lists = match request {
+        // The first error must not cancel the notices to the other coordinators.
+        GroupRequest::Purged { .. } => join_all(lists).await.into_iter().collect(),
+        _ => try_join_all(lists).await,
+    };
+    for list in lists? {
         match list {
             GroupReply::Listed { groups, active } => {
                 names.extend(groups);
@@ -202,5 +208,28 @@ fn reader_of(request: &GroupRequest) -> Reader {
         GroupRequest::List | GroupRequest::ListTransactions | GroupRequest::Purged { .. } => {
             Reader::Anonymous
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pubsub_core::ids::TopicId;
+    use std::cell::Cell;
+
+    #[tokio::test]
+    async fn a_purge_reaches_the_other_coordinators_if_one_is_unavailable() {
+        let request = GroupRequest::Purged { topic: TopicId(uuid::Uuid::nil()), log_starts: Vec::new() };
+        let reached = Cell::new(0);
+        let ask = async |is_available: bool| {
+            if !is_available {
+                return Err(GroupError::Unavailable);
+            }
+            tokio::task::yield_now().await;
+            reached.set(reached.get() + 1);
+            Ok(GroupReply::Done)
+        };
+        let result = listed(&request, [false, true, true].into_iter().map(ask)).await;
+        assert_eq!((result, reached.get()), (Err(GroupError::Unavailable), 2));
     }
 }
