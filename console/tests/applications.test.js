@@ -5,6 +5,7 @@ import { createHash } from 'node:crypto';
 import { after, afterEach, before, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
 import { chromium } from 'playwright-core';
+import { follow, visit } from './views.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
@@ -90,8 +91,6 @@ async function open(broker, view, token = ticket) {
 
 /** @type {(page: Page, name: string) => import('playwright-core').Locator} */
 const button = (page, name) => page.getByRole('button', { name, exact: true });
-/** @type {(page: Page, name: string) => Promise<void>} */
-const follow = (page, name) => page.getByRole('link', { name, exact: true }).click();
 /** @type {(page: Page, text: string | RegExp) => Promise<void>} */
 const sees = (page, text) => page.getByText(text).first().waitFor();
 /** @type {(page: Page, name: string) => import('playwright-core').Locator} */
@@ -151,7 +150,7 @@ test('a queue is paused, configured and resumed, and its other topic is left alo
   for (const name of ['invoices', 'refunds']) await api('PATCH', 'groups/billing', { topic: name });
   const work = async () => Object.fromEntries((await api('GET', 'groups/billing')).work.map((/** @type {{ topic: string }} */ on) => [on.topic, on]));
   const page = await open(2, 'groups/billing');
-  await page.getByRole('navigation', { name: 'Queues' }).getByRole('link', { name: 'invoices' }).click();
+  await follow(page, page.getByRole('navigation', { name: 'Queues' }).getByRole('link', { name: 'invoices' }));
   await sees(page, '3 unfinished jobs in invoices');
   await button(page, 'Pause').click();
   await sees(page, 'Paused: workers get no jobs');
@@ -160,7 +159,7 @@ test('a queue is paused, configured and resumed, and its other topic is left alo
   await follow(page, 'Groups');
   await page.getByRole('row', { name: /^billing.*paused$/ }).waitFor();
 
-  await page.goto(`${cluster.url(2)}/ui/#/groups/billing/settings/invoices`);
+  await visit(page, 'groups/billing/settings/invoices');
   await page.getByLabel('Maximum jobs in flight').fill('2');
   await page.getByLabel('Backoff multiplier').fill('1.5');
   // Neither the refresh nor saving may undo what somebody else changes meanwhile.
@@ -318,7 +317,7 @@ test('users are offered what their grants allow, and brokers accept all of it', 
   }
   /** Returns a tab's buttons once it shows a text. @param {Page} page @param {string} view @param {string} text */
   async function offers(page, view, text) {
-    await page.goto(`${cluster.url(2)}/ui/#/${view}`);
+    await visit(page, view);
     await sees(page, text);
     return [...new Set(await page.locator('main button:visible:not(th *, .brief *)').allInnerTexts())];
   }

@@ -9,6 +9,7 @@ import { pathToFileURL } from 'node:url';
 import { Producer, stringSerializers } from '@platformatic/kafka';
 import { chromium } from 'playwright-core';
 import { startProvider } from './provider.js';
+import { follow } from './views.js';
 
 /** @typedef {import('playwright-core').Page} Page */
 
@@ -95,8 +96,6 @@ async function open(view = '') {
 
 /** @type {(page: Page, name: string) => Promise<void>} */
 const press = (page, name) => page.getByRole('button', { name, exact: true }).click();
-/** @type {(page: Page, name: string) => Promise<void>} */
-const follow = (page, name) => page.getByRole('link', { name, exact: true }).click();
 /** Returns the visible buttons of a view, without the heads of tables. @param {Page} page */
 const buttons = (page) => page.locator('main button:visible:not(th *)').allInnerTexts();
 
