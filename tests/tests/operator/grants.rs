@@ -54,7 +54,13 @@ async fn a_service_account_may_do_what_a_grant_says_for_as_long_as_there_is_one(
             .await
             .unwrap()
     };
-    publish("orders", &token).await.expect_problem(403, "FORBIDDEN");
+    // The operator sends the signing keys independently of the topics.
+    let first = eventually("the broker can check tokens", TOPIC_DEADLINE, async || {
+        let answer = publish("orders", &token).await;
+        ensure!(answer.status != 503, "{answer}");
+        Ok(answer)
+    });
+    first.await.expect_problem(403, "FORBIDDEN");
 
     let spec = json!({"serviceAccounts": [format!("{}/worker", space.name)], "topics": ["orders"], "allow": ["publish"]});
     apply(&space, "workers", &spec).await;
