@@ -208,7 +208,8 @@ async fn records_of_a_dead_worker_are_out_again_soon() {
     .await;
     assert_eq!(again["records"][0]["attempt"], 2);
     let after = begun.elapsed();
-    assert!(after >= Duration::from_secs(30), "{after:?} is within the visibility timeout");
+    // The timeout is 30 s on the broker's clock, which is rounded.
+    assert!(after >= Duration::from_secs(29), "{after:?} is within the visibility timeout");
 }
 
 #[tokio::test(flavor = "multi_thread")]
