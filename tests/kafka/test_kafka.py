@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 import socket
 import subprocess
 import time
@@ -18,6 +19,8 @@ from pubsub_client import Client
 
 # The last is worth compressing: clients send a batch as it is if that is shorter.
 LINES = ['{"n": 1}', "a text", "", "ü€", "long " * 1_000]
+# Seeded, because the broker reads input that starts with 0x16 as a TLS handshake.
+NOISE = random.Random(1).randbytes(200)
 
 
 def new_topic(cluster: Cluster, partitions: int = 1) -> str:
@@ -166,7 +169,7 @@ def test_performance_tools_measure(cluster: Cluster) -> None:
         assert said in ended.stdout
 
 
-@pytest.mark.parametrize("said", [b"GET / HTTP/1.1\r\n\r\n", b"\0\0\0\x04abcd", b"\x7f\xff\xff\xff", os.urandom(200)])
+@pytest.mark.parametrize("said", [b"GET / HTTP/1.1\r\n\r\n", b"\0\0\0\x04abcd", b"\x7f\xff\xff\xff", NOISE])
 def test_whatever_is_no_kafka_ends_with_a_closed_connection(cluster: Cluster, said: bytes) -> None:
     host, port = cluster.kafka[0].split(":")
     with socket.create_connection((host, int(port)), timeout=20) as connection:
@@ -177,6 +180,14 @@ def test_whatever_is_no_kafka_ends_with_a_closed_connection(cluster: Cluster, sa
         with suppress(ConnectionResetError):
             assert connection.recv(100) == b""
     eventually("a line in the log", lambda: "a connection to the Kafka port was closed" in cluster.log(1) or None)
+
+
+def test_a_malformed_tls_handshake_gets_an_alert_and_a_closed_connection(cluster: Cluster) -> None:
+    handshake, alert = b"\x16", b"\x15"
+    host, port = cluster.kafka[0].split(":")
+    with socket.create_connection((host, int(port)), timeout=20) as connection, connection.makefile("rb") as response:
+        connection.sendall(handshake + bytes(4))
+        assert response.read().startswith(alert)
 
 
 def read_all(cluster: Cluster, topic: str) -> list[tuple[int, str, str | None]]:
