@@ -86,8 +86,12 @@ impl Limiter {
         let filled = |balance: i128, rate: i128, capacity_ms: u64| {
             balance.saturating_add(rate.saturating_mul(elapsed_ms)).min(rate * i128::from(capacity_ms))
         };
+        // No share is saved up while the cluster bucket is in debt. All brokers would spend it at once when the debt ends, and so
+        // begin the next one: the tenant's writes would come in waves of several times its rate.
+        let debt_free_ms = (elapsed_ms + self.cluster.min(0) / self.rate.max(1)).max(0);
+        let share_max = self.share.max(0).saturating_add(self.share_rate().saturating_mul(debt_free_ms));
         self.cluster = filled(self.cluster, self.rate, CLUSTER_CREDIT_MS);
-        self.share = filled(self.share, self.share_rate(), BURST_MS);
+        self.share = filled(self.share, self.share_rate(), BURST_MS).min(share_max);
         self.filled_at = self.filled_at.max(now);
     }
 }

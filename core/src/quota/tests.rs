@@ -144,6 +144,17 @@ fn run(
     faults: Faults,
     offered: impl Fn(usize, Mono) -> u64,
 ) -> Vec<(u64, u64)> {
+    run_observed(rng, brokers, faults, offered, |_, _| {})
+}
+
+/// As [`run`], and calls `admitted(now, bytes)` for each admitted request.
+fn run_observed(
+    rng: &mut StdRng,
+    brokers: usize,
+    faults: Faults,
+    offered: impl Fn(usize, Mono) -> u64,
+    mut admitted: impl FnMut(Mono, u64),
+) -> Vec<(u64, u64)> {
     let mut ledgers: Vec<_> = (0..brokers).map(|_| ledger(0, rate(RATE))).collect();
     let phases: Vec<_> = (0..brokers).map(|_| rng.random_range(0..EXCHANGE_MS / STEP_MS) * STEP_MS).collect();
     let mut outcomes = vec![(0, 0); brokers];
@@ -155,6 +166,7 @@ fn run(
             } else {
                 ledgers[me].charge(now, A, Rate::Publish, bytes);
                 outcomes[me].0 += bytes;
+                admitted(now, bytes);
             }
             if now % EXCHANGE_MS != phases[me] {
                 continue;
@@ -192,6 +204,21 @@ fn a_tenant_that_offers_too_much_gets_about_its_rate_and_no_broker_starves() {
         assert!((90..=106).contains(&percent(&outcomes)), "seed {seed}: {outcomes:?}");
         let fair = RATE * RUN_SECONDS / u64::try_from(brokers).unwrap();
         assert!(outcomes.iter().all(|(admitted, _)| *admitted > fair * 3 / 4), "seed {seed}: {outcomes:?}");
+    }
+}
+
+#[test]
+fn a_steady_overload_is_admitted_evenly_and_not_in_waves() {
+    const WINDOW_MS: u64 = 500;
+    for seed in 0..SEEDS {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let (brokers, mut windows) = (rng.random_range(2..=5), BTreeMap::<u64, u64>::new());
+        let observe = |now, bytes| *windows.entry(now / WINDOW_MS).or_default() += bytes;
+        run_observed(rng, brokers, Faults::default(), |_, _| 2 * RATE, observe);
+        // By then the first burst is repaid.
+        let largest = windows.range(20_000 / WINDOW_MS..).map(|(_, bytes)| *bytes).max().unwrap();
+        let percent = 100 * largest / (RATE * WINDOW_MS / 1_000);
+        assert!(percent <= 140, "seed {seed}: {brokers} brokers admitted {percent} % of the rate");
     }
 }
 
