@@ -3,6 +3,7 @@
 //! Unlike a schedule, a cell checks the cluster while the fault lasts: it must serve, its clients must follow, and it must name
 //! the broker and the cause.
 
+mod alerts;
 mod checks;
 mod faults;
 pub mod programs;
@@ -15,6 +16,7 @@ use crate::cluster::ids_of;
 use crate::history::Span;
 use crate::history::check::Rule;
 use crate::sim::rng::Rng;
+use alerts::Alerts;
 use anyhow::Context;
 use faults::{Fault, Injection};
 use programs::{Clients, Programs};
@@ -75,6 +77,7 @@ impl Cell {
         }
 
         let world = World::start(Shape { brokers: self.brokers, volume_mib, ..shape() }, seed).await?;
+        let alerts = Alerts::prepare(&world).await?;
         let roles = Roles::of(&world).await?;
         let programs = Programs::start(&world, clients, roles.leader, roles.broker(self.role)).await?;
 
@@ -89,7 +92,7 @@ impl Cell {
         let outcome = tokio::select! {
             biased;
             Err(error) = injection.hold(&world) => Err(error),
-            () = observe(&world, &injection, roles.leader, &programs) => Ok(()),
+            () = observe(&world, &injection, roles.leader, &programs, &alerts) => Ok(()),
         };
         let lasted: Span = world.stage.clock.since(began);
 
@@ -113,17 +116,21 @@ fn shape() -> Shape {
 }
 
 /// Runs the checks that need the fault to last.
-async fn observe(world: &World, injection: &Injection, leader: u32, programs: &Programs) {
-    let (serves, is_named, follow, ()) = tokio::join!(
+async fn observe(world: &World, injection: &Injection, leader: u32, programs: &Programs, alerts: &Alerts) {
+    let (serves, all_serve, is_named, follow, ()) = tokio::join!(
         checks::serves(world, injection, leader),
-        checks::is_named(world, injection),
+        checks::ready_brokers_serve(world, injection),
+        checks::is_named(world, injection, alerts),
         programs.follow(world),
         world.lasts(RECOVERY + checks::WORKLOAD_TIMEOUT),
     );
 
-    for (rule, result) in
-        [(Rule::ServesDuringFault, serves), (Rule::FaultIsNamed, is_named), (Rule::ClientsFollow, follow)]
-    {
+    for (rule, result) in [
+        (Rule::ServesDuringFault, serves),
+        (Rule::ServesDuringFault, all_serve),
+        (Rule::FaultIsNamed, is_named),
+        (Rule::ClientsFollow, follow),
+    ] {
         if let Err(error) = result {
             world.violate(rule, format!("{error:#}"));
         }

@@ -1,6 +1,7 @@
 //! What must hold while a fault lasts.
 
 use super::RECOVERY;
+use super::alerts::Alerts;
 use super::faults::Injection;
 use super::programs::PARTITIONS;
 use crate::chaos::world::{EXTERNAL, World, group_beside_readers};
@@ -19,30 +20,19 @@ pub(super) const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(6);
 const LATENCY_MAX: Duration = Duration::from_millis(450);
 /// How long all requests must succeed. It spans a throttled broker's cycle.
 const STEADY: Duration = Duration::from_millis(1_200);
+const READINESS_TIMEOUT: Duration = Duration::from_secs(2);
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 /// Waits until publishes to every partition and offset commits are fast again.
 pub(super) async fn serves(world: &World, injection: &Injection, leader: u32) -> anyhow::Result<()> {
     let started = Instant::now();
-    let url = world.cluster.url(injection.witness(world, leader));
-    let consumer = group_beside_readers("probe");
-
-    let post = async |path: &str, body: Value| {
-        let url = format!("{url}{path}");
-        let response =
-            world.http.try_send("POST", &url, Content::json(body.to_string()), scaled(LATENCY_MAX)).await?;
-        ensure!(response.status == 200, "{response}");
-        Ok(response.json())
-    };
+    let witness = injection.witness(world, leader);
 
     let since = within("the cluster serves", scaled(RECOVERY), async || {
         let since = Instant::now();
         while since.elapsed() < scaled(STEADY) {
             for partition in 0..PARTITIONS {
-                let path = format!("/topics/{EXTERNAL}/publish?acks=all&partition={partition}");
-                let offset = post(&path, json!({"value": "probe"})).await?["offset"].take();
-                let commit = json!({"topic": EXTERNAL, "partition": partition, "consumer_id": consumer, "offset": offset});
-                post("/commit", commit).await?;
+                probe(world, witness, partition, LATENCY_MAX).await?;
             }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -54,12 +44,50 @@ pub(super) async fn serves(world: &World, injection: &Injection, leader: u32) ->
     Ok(())
 }
 
-/// Checks that health and the metric name the fault, and blame no healthy broker, once the cluster has had time to recover.
-pub(super) async fn is_named(world: &World, injection: &Injection) -> anyhow::Result<()> {
+/// Checks that every broker that a Kubernetes Service would still use serves, as curl needs it: without a retry.
+pub(super) async fn ready_brokers_serve(world: &World, injection: &Injection) -> anyhow::Result<()> {
+    world.lasts(RECOVERY).await;
+
+    for id in world.cluster.ids().into_iter().filter(|id| injection.has_evidence(*id)) {
+        let url = format!("{}/readyz", world.cluster.url(id));
+        let readiness = world.http.try_send("GET", &url, Content::default(), scaled(READINESS_TIMEOUT)).await;
+        if !readiness.is_ok_and(|response| response.status == 200) {
+            ensure!(injection.may_be_unready(id), "the healthy broker {id} is not ready");
+            continue;
+        }
+
+        for partition in 0..PARTITIONS {
+            let served = probe(world, id, partition, WORKLOAD_TIMEOUT).await;
+            served.with_context(|| format!("broker {id} is ready, but does not serve"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Publishes a record through a broker, and commits its offset.
+async fn probe(world: &World, via: u32, partition: u32, timeout: Duration) -> anyhow::Result<()> {
+    let post = async |path: &str, body: Value| {
+        let url = format!("{}{path}", world.cluster.url(via));
+        let response =
+            world.http.try_send("POST", &url, Content::json(body.to_string()), scaled(timeout)).await?;
+        ensure!(response.status == 200, "{response}");
+        Ok(response.json())
+    };
+
+    let path = format!("/topics/{EXTERNAL}/publish?acks=all&partition={partition}");
+    let offset = post(&path, json!({"value": "probe"})).await?["offset"].take();
+    let consumer = group_beside_readers("probe");
+    let commit =
+        json!({"topic": EXTERNAL, "partition": partition, "consumer_id": consumer, "offset": offset});
+    post("/commit", commit).await.map(drop)
+}
+
+/// Checks that health, the metric and an alert name the fault, and blame no healthy broker, once the cluster has had time to recover.
+pub(super) async fn is_named(world: &World, injection: &Injection, alerts: &Alerts) -> anyhow::Result<()> {
     let witness = injection.witness(world, injection.victim);
     world.lasts(RECOVERY).await;
 
-    within("health and the metric name the fault", scaled(WORKLOAD_TIMEOUT), async || {
+    within("health, the metric and an alert name the fault", scaled(WORKLOAD_TIMEOUT), async || {
         let health = world.look(witness, "/healthz/cluster").await?;
         let faults = health["faults"].as_array().context("health has no faults")?;
         let reported = format!("broker {witness} reports {} with {}", health["status"], health["faults"]);
@@ -72,7 +100,7 @@ pub(super) async fn is_named(world: &World, injection: &Injection) -> anyhow::Re
 
         let metrics = world.http.get(&format!("{}/metrics", world.cluster.url(witness))).await?.text();
         ensure!(metrics.lines().any(|line| is_series_of(entry, line)), "no series for {entry}");
-        Ok(())
+        alerts.check(world, injection).await
     })
     .await
 }

@@ -160,7 +160,31 @@ impl Injection {
         names_it && self.fault.causes().iter().any(|cause| entry["cause"] == *cause)
     }
 
-    /// Returns whether such an entry blames only brokers that are not at fault.
+    /// Returns the PromQL matchers of the alerts that describe this fault.
+    pub(super) fn right_labels(&self) -> Vec<String> {
+        let (victim, causes) = (self.victim, self.fault.causes());
+        let links = self.peers.iter().filter(|_| causes.contains(&"link_down"));
+        let links =
+            links.map(|peer| format!(r#"broker="{}",peer="{}""#, victim.min(*peer), victim.max(*peer)));
+        links.chain([format!(r#"broker="{victim}",cause=~"{}""#, causes.join("|"))]).collect()
+    }
+
+    /// Returns the PromQL matchers of the alerts that blame only other brokers.
+    pub(super) fn wrong_labels(&self) -> String {
+        format!(r#"broker!="",broker!="{0}",peer!="{0}""#, self.victim)
+    }
+
+    /// Returns whether a broker is the faulty one, or the other end of the only cut link.
+    pub(super) fn may_be_unready(&self, id: u32) -> bool {
+        id == self.victim || self.peers == [id]
+    }
+
+    /// Returns whether a broker can learn that the others serve without it.
+    pub(super) fn has_evidence(&self, id: u32) -> bool {
+        id != self.victim || self.fault != Fault::Isolated
+    }
+
+    /// Returns whether an entry of health's `faults` blames only brokers that are not at fault.
     pub(super) fn is_contradicted_by(&self, entry: &Value) -> bool {
         let is_other_end = matches!(self.peers[..], [only] if entry["broker"] == only);
         entry["broker"] != self.victim && entry["peer"] != self.victim && !is_other_end

@@ -19,6 +19,8 @@ healthy:
   pubsub_partitions_without_leader{BROKER_1}: 1x70
   pubsub_brokers_down{BROKER_1}: 1x70
   pubsub_brokers_without_vote{BROKER_1}: 1x70
+  pubsub_broker_fault{BROKER_1, broker="1", cause="unreachable"}: 1x70
+  pubsub_broker_fault{BROKER_1, broker="1", cause="link_down", peer="3"}: 1x70
   # 200,000 records per second, of which those of 25 ms are in flight.
   pubsub_isr_size{BROKER_0, topic="busy", partition="0"}: 3x70
   pubsub_log_end{BROKER_0, topic="busy", partition="0"}: 5000+12000000x70
