@@ -2,6 +2,7 @@
 
 use crate::exit::Failure;
 use crate::output::{self, Output, OutputArgs, escaped};
+use crate::signals::say;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use pubsub_broker::store::{Cell, Inspector, StorageKey, Verified};
@@ -50,6 +51,13 @@ pub(crate) struct InspectArgs {
     output: OutputArgs,
 }
 
+impl InspectArgs {
+    fn selects(&self, topic: &str, partition: u32) -> bool {
+        self.topic.as_deref().is_none_or(|wanted| wanted == topic)
+            && self.partition.is_none_or(|wanted| wanted == partition)
+    }
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -80,7 +88,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     if args.verify {
         verify(&inspector, args)
     } else if args.dump {
-        stream(&inspector, &format!("SELECT * FROM v_records {SELECTED}"), &selection, Output::Json)
+        dump(&inspector, args, &selection)
     } else {
         args.output.print(&replicas, |_| table.map_or("no replicas".to_owned(), |table| table.to_string()));
         Ok(())
@@ -107,6 +115,25 @@ fn keys() -> Result<Vec<StorageKey>, Failure> {
         }
     }
     Ok(keys)
+}
+
+/// Prints all intact records, since this may be the last way to save them, and then fails if there were others.
+fn dump(inspector: &Inspector, args: &InspectArgs, selection: &[Option<String>]) -> Result<(), Failure> {
+    inspector.skip_corrupt();
+    stream(inspector, &format!("SELECT * FROM v_records {SELECTED}"), selection, Output::Json)?;
+    if !inspector.has_skipped() {
+        return Ok(());
+    }
+
+    let replicas = inspector.verify(|topic, partition| args.selects(topic, partition)).map_err(failure)?;
+    problem_lines(&replicas).for_each(|line| say(&line));
+    Err(Failure::local("the corrupt batches above were left out"))
+}
+
+fn problem_lines(replicas: &[Verified]) -> impl Iterator<Item = String> {
+    replicas.iter().flat_map(|Verified { topic, partition, problems, .. }| {
+        problems.iter().map(move |problem| format!("{topic}/{partition}, {problem}"))
+    })
 }
 
 /// Prints each row as it is found, because a volume may hold more than fits in memory.
@@ -159,19 +186,13 @@ fn text(cell: &Cell<'_>) -> String {
 }
 
 fn verify(inspector: &Inspector, args: &InspectArgs) -> Result<(), Failure> {
-    let selects = |topic: &str, partition| {
-        args.topic.as_deref().is_none_or(|wanted| wanted == topic)
-            && args.partition.is_none_or(|wanted| wanted == partition)
-    };
     let files = inspector.verify_files();
-    let replicas = inspector.verify(selects).map_err(failure)?;
+    let replicas = inspector.verify(|topic, partition| args.selects(topic, partition)).map_err(failure)?;
     let sum = |count: fn(&Verified) -> u64| replicas.iter().map(count).sum::<u64>();
     let (intact, encrypted) = (sum(|replica| replica.batches), sum(|replica| replica.encrypted));
     let problems = sum(|replica| replica.problems.len() as u64) + files.len() as u64;
     args.output.print(&replicas, |replicas| {
-        let lines = replicas.iter().flat_map(|Verified { topic, partition, problems, .. }| {
-            problems.iter().map(move |problem| format!("{topic}/{partition}, {problem}\n"))
-        });
+        let lines = problem_lines(replicas).map(|line| line + "\n");
         format!(
             "{}replicas: {}, intact batches: {intact}, problems: {problems}",
             lines.collect::<String>(),
@@ -183,7 +204,8 @@ fn verify(inspector: &Inspector, args: &InspectArgs) -> Result<(), Failure> {
             .hint("restart the broker, which then repairs what it has another copy of"))
     } else if problems > 0 {
         Err(Failure::local("some batches are corrupt").hint(
-            "a running broker repairs them from other replicas when they are read: run `pubsub check TOPIC`",
+            "a running broker repairs them from other replicas when they are read: run `pubsub check TOPIC`, after a \
+             restart if a file was deleted",
         ))
     } else if encrypted > 0 {
         Err(Failure::local(format!("encrypted batches that were not checked: {encrypted}"))

@@ -72,10 +72,19 @@ async fn other_leader(
     partition: TopicPartition,
     cx: &Context,
 ) -> ServiceResult<Option<BrokerId>> {
-    match service.image().await?.partition(partition).and_then(|entry| entry.leader) {
+    let image = service.image().await?;
+    match image.partition(partition).and_then(|entry| entry.leader) {
         Some(leader) if leader == service.id => Ok(None),
         Some(leader) if !cx.is_forwarded() => Ok(Some(leader)),
-        Some(_) | None => Err(no_leader().partition(partition.partition)),
+        Some(_) | None => {
+            let named = image.topics.get(&partition.topic).map(|topic| {
+                unavailable(format!(
+                    "partition {}/{} has no leader right now, and nothing was done; try again",
+                    topic.name, partition.partition
+                ))
+            });
+            Err(named.unwrap_or_else(no_leader).partition(partition.partition))
+        }
     }
 }
 

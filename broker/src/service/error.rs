@@ -334,8 +334,8 @@ pub(crate) fn unreadable(error: &StoreError) -> ServiceError {
     };
     tracing::error!(%partition, base_offset, detail, "a stored batch is corrupt");
     let text = format!(
-        "the batch at offset {base_offset} is corrupt on this broker ({detail}); other replicas may be intact: run `pubsub check`, \
-         then replace this broker's volume"
+        "the batch at offset {base_offset} is corrupt on this broker ({detail}); it is repaired automatically if another replica \
+         has an intact copy; otherwise see 'A record is corrupt' in the runbook"
     );
     ServiceError::new(ErrorCode::CorruptRecord, text).partition(partition.partition)
 }

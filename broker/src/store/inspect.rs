@@ -97,6 +97,9 @@ struct Source {
     /// The offsets of open and aborted transactions' records, ascending.
     uncommitted: BTreeMap<TopicPartition, Vec<Range<Offset>>>,
     loaded: Loaded,
+    /// Whether queries leave corrupt batches out instead of failing, and whether one has.
+    skips_corrupt: bool,
+    has_skipped: bool,
 }
 
 #[derive(Default)]
@@ -121,7 +124,16 @@ impl Inspector {
         let sql = schema::open_current(&path)?;
         let shared = recover::for_reading(paths, &sql, keys).map_err(failed)?;
         let (replicas, chunks, uncommitted, loaded) = Default::default();
-        let mut source = Source { shared, sql, replicas, chunks, uncommitted, loaded };
+        let mut source = Source {
+            shared,
+            sql,
+            replicas,
+            chunks,
+            uncommitted,
+            loaded,
+            skips_corrupt: false,
+            has_skipped: false,
+        };
         let views = Connection::open_in_memory().map_err(failed)?;
         source.describe(&views).map_err(|error| OpenError::of_store(&path, error))?;
         let source = Arc::new(Mutex::new(source));
@@ -157,6 +169,16 @@ impl Inspector {
             }
         }
         Ok(())
+    }
+
+    /// Makes queries leave out corrupt batches instead of failing.
+    pub fn skip_corrupt(&self) {
+        lock(&self.source).skips_corrupt = true;
+    }
+
+    /// Returns whether a query has left out a corrupt batch. [`Inspector::verify`] names them.
+    pub fn has_skipped(&self) -> bool {
+        lock(&self.source).has_skipped
     }
 
     /// Verifies `pubsub.sqlite`, both copies of the election state and the key index. Returns a sentence for each corrupt file.
@@ -273,9 +295,7 @@ impl Source {
         loop {
             let rows = match self.read(partition, at..part.log_end) {
                 Err(StoreError::Corrupt { base_offset, detail, .. }) => {
-                    let extent = catalog::extent_at(&self.sql, part.id, at)?;
-                    let next = extent.map(|extent| if extent.start > at { extent.start } else { extent.end });
-                    at = next.unwrap_or_else(|| self.shared.logs()[&partition].head_start()).max(at + 1);
+                    at = self.after_unreadable(partition, at)?;
                     verified.problems.push(format!("offsets {base_offset} to {}: {detail}", at - 1));
                     continue;
                 }
@@ -296,6 +316,14 @@ impl Source {
                 }
             }
         }
+    }
+
+    /// Returns where reading can continue after an offset whose row is unreadable.
+    fn after_unreadable(&self, partition: TopicPartition, at: Offset) -> Result<Offset, StoreError> {
+        let log = &self.shared.logs()[&partition];
+        let extent = catalog::extent_at(&self.sql, log.part.id, at)?;
+        let next = extent.map(|extent| if extent.start > at { extent.start } else { extent.end });
+        Ok(next.unwrap_or_else(|| log.head_start()).max(at + 1))
     }
 
     /// Returns a row's records as plain batches; `None` if its key was not given.
@@ -319,7 +347,13 @@ impl Source {
             let log_start = self.shared.part(partition).map_or(0, |part| part.log_start);
             let (mut at, mut rows) = (range.start, Vec::new());
             while at < range.end {
-                let more = self.read(partition, at..range.end)?;
+                let more = match self.read(partition, at..range.end) {
+                    Err(StoreError::Corrupt { .. }) if self.skips_corrupt => {
+                        (self.has_skipped, at) = (true, self.after_unreadable(partition, at)?);
+                        continue;
+                    }
+                    read => read?,
+                };
                 let Some(last) = more.last() else { break };
                 at = last.header.end();
                 rows.extend(more.into_iter().filter(|row| row.header.base.max(log_start) >= range.start));
@@ -335,7 +369,12 @@ impl Source {
             let (partition, mut records) = (self.chunks[chunk].0, BTreeMap::new());
             let log_start = self.shared.part(partition).map_or(0, |part| part.log_start);
             for row in &self.loaded.rows {
-                let Some(batches) = self.open(partition, row)? else {
+                let opened = self.open(partition, row);
+                if self.skips_corrupt && matches!(opened, Err(StoreError::Corrupt { .. })) {
+                    self.has_skipped = true;
+                    continue;
+                }
+                let Some(batches) = opened? else {
                     records.insert(row.header.base.max(log_start), None);
                     continue;
                 };

@@ -3,7 +3,7 @@
 
 use super::catalog;
 use super::digest;
-use super::error::{OpenError, StoreError, is_corruption};
+use super::error::{OpenError, StoreError, corrupt, is_corruption};
 use super::head::{DeadRow, Head};
 use super::numbers::integer;
 use super::parts::{self, Log, Logs, epochs};
@@ -45,6 +45,10 @@ pub(super) fn load_verified(
 ) -> Result<(Logs, Found), StoreError> {
     let sql = sql.unchecked_transaction()?;
     digest::verify_pages(&sql)?;
+    // On a read-only connection, SQLite's check ignores this constraint.
+    if sql.query_row("SELECT EXISTS(SELECT 1 FROM volume WHERE one != 1)", [], |row| row.get(0))? {
+        return Err(corrupt("the table volume has a wrong key").into());
+    }
     let (logs, found) = load(&sql, visit)?;
 
     // These checks name the place, and also find what was corrupt before the file had checksums.

@@ -4,6 +4,7 @@ use crate::cluster::broker::Broker;
 use crate::peer::rpc::PeerClient;
 use crate::store::{CorruptBatch, StoreError};
 use bytes::{Buf, Bytes};
+use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, Offset, TopicPartition};
 use pubsub_core::partition::Role;
 use pubsub_core::record::Batch;
@@ -119,12 +120,17 @@ async fn repair(
         };
         if let Some(repaired) = store.repair(corrupt, fetch).await? {
             broker.inner.metrics.batches_mended.inc_by(repaired.batches);
-            tracing::warn!(%partition, offset, batches = repaired.batches, from = %source, "corrupt batches were repaired from another replica");
+            let topic = topic_name(&image, partition);
+            tracing::warn!(topic, %partition, offset, batches = repaired.batches, from = %source, "corrupt batches were repaired from another replica");
             segments.insert(repaired.segment);
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+fn topic_name(image: &Image, partition: TopicPartition) -> Option<&str> {
+    image.topics.get(&partition.topic).map(|topic| topic.name.as_str())
 }
 
 /// Reports a repair that keeps failing.
@@ -143,7 +149,8 @@ fn escalate(
         return Ok(());
     }
     if !std::mem::replace(&mut failure.is_reported, true) {
-        tracing::error!(%partition, offset, "a batch is corrupt and could not be repaired: no reachable replica has an intact copy, or the disk is full");
+        let topic = topic_name(&image, partition);
+        tracing::error!(topic, %partition, offset, "a batch is corrupt and could not be repaired: no reachable replica has an intact copy, or the disk is full");
     }
 
     // No follower can get past a batch that only its leader had, so nothing more would be committed. The next leader truncates it.

@@ -191,12 +191,38 @@ async fn a_single_replica_names_its_corruption() {
     Http::new().get(&topic.url(1, "records?from=150")).await.unwrap().expect_problem(500, "CORRUPT_RECORD");
     assert_eq!(topic.local(1, 200).await.unwrap().0.len(), 100);
 
+    let mut dump = tokio::process::Command::new(binary("pubsub"));
+    let dump =
+        dump.args(["inspect", "--dump", "--topic", &topic.name, "--data"]).arg(&data).output().await.unwrap();
+    let [saved, errors] = [&dump.stdout, &dump.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert_eq!(
+        ["order-000", "order-150", "order-299"].map(|value| saved.contains(value)),
+        [true, false, true]
+    );
+    assert!(!dump.status.success() && errors.contains(&format!("{}/0, offsets", topic.name)), "{errors}");
+
     flip_size(&data);
     assert!(!cluster.wait_ended(1).await.unwrap().success());
     assert!(cluster.log(1).contains("pubsub.sqlite is corrupt"));
     cluster.start_broker(1);
     assert!(!cluster.wait_ended(1).await.unwrap().success());
     assert!(cluster.log(1).contains("was kept because this broker is the only voter"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn purging_a_batch_without_an_intact_copy_ends_the_fault() {
+    let _alone = alone().await;
+    let cluster = start(1, &[FAST_SCRUBBER]).await;
+    let (topic, _) = orders(&cluster).await;
+    zero_page(&cluster.place(1).data, "order-150");
+    await_metric(&cluster, 1, "corrupt_replicas", |count| count == 1).await;
+
+    let mut purge = tokio::process::Command::new(binary("pubsub"));
+    purge.args(["topic", "purge", &topic.name, "--before", "200", "--yes", "--broker", &cluster.url(1)]);
+    assert!(purge.output().await.unwrap().status.success());
+
+    await_metric(&cluster, 1, "corrupt_replicas", |count| count == 0).await;
+    assert_eq!(topic.local(1, 200).await.unwrap().0.len(), 100);
 }
 
 #[tokio::test(flavor = "multi_thread")]
