@@ -112,7 +112,7 @@ impl Service {
 
     /// Returns the controller, if this broker has heard from it recently.
     pub(crate) fn controller(&self) -> Option<BrokerId> {
-        self.broker.inner.control.status.borrow().controller
+        self.broker.status().controller
     }
 
     /// Returns the addresses that brokers have announced for Kafka clients.

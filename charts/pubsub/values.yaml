@@ -67,7 +67,7 @@ broker:
   resources:
     # Resource requests.
     requests: {cpu: 100m, memory: 256Mi}
-    # Resource limits. There is no CPU limit, because throttled brokers lose elections.
+    # Resource limits. There is no CPU limit, because throttling adds latency.
     limits: {memory: 1Gi}
   # The Service that clients use.
   service:

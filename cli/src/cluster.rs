@@ -13,7 +13,7 @@ use crate::signals::say;
 use clap::Subcommand;
 use futures::future::join_all;
 use pubsub_client::Client;
-use pubsub_client::transport::Request;
+use pubsub_client::transport::{Request, Transport};
 use pubsub_core::wire::admin::{BrokerDescription, BrokerList, BrokerStanding, ControllerDescription};
 use serde::Serialize;
 use std::time::Duration;
@@ -105,18 +105,37 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Failure> {
 }
 
 async fn status(output: OutputArgs, client: &Client) -> Result<(), Failure> {
-    let brokers = client.admin().brokers().await?;
-    let asked = brokers.brokers.iter().map(|broker| ask(client, broker.broker_id, &broker.api_base));
-    let status = Status { answers: join_all(asked).await, warnings: warnings(client).await, brokers };
+    let mut status = observe(client, client.transport(), client.admin().brokers().await?).await;
+    // The first broker to respond may be cut off, and know only an earlier state.
+    if let Some(controller) = better_source(client, &status)
+        && let Ok(brokers) = controller.json(once("/admin/brokers")).await
+    {
+        status = observe(client, &controller, brokers).await;
+    }
+
     output.print(&status, status_table);
     status.warnings.iter().for_each(|warning| say(&format!("warning: {warning}")));
     let problems = problems(&status);
     if problems.is_empty() { Ok(()) } else { Err(Failure::local(problems.join("; "))) }
 }
 
+async fn observe(client: &Client, source: &Transport, brokers: BrokerList) -> Status {
+    let asked = brokers.brokers.iter().map(|broker| ask(client, broker.broker_id, &broker.api_base));
+    Status { answers: join_all(asked).await, warnings: warnings(source).await, brokers }
+}
+
+/// Returns the broker that reports being the controller, if the list of brokers does not show it as that.
+fn better_source(client: &Client, status: &Status) -> Option<Transport> {
+    let (controller, _) = status.brokers.brokers.iter().zip(&status.answers).find(|(broker, answer)| {
+        let reported = answer.controller.as_ref().and_then(|seen| seen.leader_id);
+        answer.ready && reported == Some(broker.broker_id) && !broker.controller
+    })?;
+    client.transport().only_advertised(&controller.api_base).ok()
+}
+
 /// Returns the health warnings. There are none from older brokers, or for a token that may not read the health.
-async fn warnings(client: &Client) -> Vec<String> {
-    let health = client.transport().json::<serde_json::Value>(once("/healthz/cluster")).await.ok();
+async fn warnings(source: &Transport) -> Vec<String> {
+    let health = source.json::<serde_json::Value>(once("/healthz/cluster")).await.ok();
     health.and_then(|health| serde_json::from_value(health["warnings"].clone()).ok()).unwrap_or_default()
 }
 
@@ -160,7 +179,7 @@ fn problems(status: &Status) -> Vec<String> {
     seen.dedup();
     if seen.len() > 1 {
         problems
-            .push("the brokers do not agree on the controller (an election may be in progress)".to_owned());
+            .push("the brokers do not agree on the controller (an election may be in progress, or a broker is cut off)".to_owned());
     }
     problems
 }

@@ -4,10 +4,15 @@
 //! nothing without a member of its ISR. So the broker's view of a partition stays current while all those members respond, and
 //! none of them knows that the broker was fenced.
 //!
+//! A broker with a controller knows each partition's leader, but cannot serve a partition whose leader it does not reach.
+//!
 //! Time is counted in ticks that the process has run, so that a pause of its own is not taken for silence of the others.
 
-use crate::control::image::Image;
+use crate::control::Status;
+use crate::control::image::{Image, PartitionEntry};
+use crate::health::assessment::Assessment;
 use crate::ids::{At, BrokerId, ClusterId};
+use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,13 +38,6 @@ pub struct Membership {
     pub is_serving: bool,
 }
 
-impl Membership {
-    /// Returns the membership in an image.
-    pub fn of(image: &Image, is_serving: bool) -> Self {
-        Self { cluster_id: image.cluster_id, at: image.at, alive: image.live_brokers().collect(), is_serving }
-    }
-}
-
 /// What a broker knows without asking.
 #[derive(Clone, Debug)]
 pub struct Local {
@@ -49,6 +47,28 @@ pub struct Local {
     pub controller: Option<BrokerId>,
     /// Whether its disk has stopped completing writes.
     pub is_disk_stalled: bool,
+    /// The live brokers to which its links are down.
+    pub cut_from: BTreeSet<BrokerId>,
+    /// Whether more of its links are down than of each of those brokers.
+    pub has_most_cuts: bool,
+}
+
+impl Local {
+    /// Collects it from the broker's applied image, control plane and health monitor.
+    pub fn new(me: BrokerId, image: &Image, status: &Status, health: &Assessment) -> Self {
+        let is_disk_stalled = health.is_stalled(me);
+        let membership = Membership {
+            cluster_id: image.cluster_id,
+            at: image.at,
+            alive: image.live_brokers().collect(),
+            is_serving: status.controller.is_some() && status.registered && !is_disk_stalled,
+        };
+
+        let cuts = |id| health.cut_from(id).filter(|peer| image.is_alive(*peer));
+        let cut_from: BTreeSet<_> = cuts(me).collect();
+        let has_most_cuts = cut_from.iter().all(|peer| cuts(*peer).count() < cut_from.len());
+        Self { membership, controller: status.controller, is_disk_stalled, cut_from, has_most_cuts }
+    }
 }
 
 /// Where a [`Membership`] is requested.
@@ -60,27 +80,30 @@ pub enum Source {
     Discovery,
 }
 
-/// The state of a broker that has lost contact with the controller, or whose disk is stalled.
+/// The state of a broker that has lost contact with the controller or another live broker, or whose disk is stalled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Detached {
     /// This broker, and those that respond and have not seen it fenced.
     pub reachable: BTreeSet<BrokerId>,
     /// Whether other brokers are known to serve without this one.
     pub is_excluded: bool,
+    /// Whether the controller keeps its image current.
+    pub has_controller: bool,
 }
 
 impl Detached {
-    /// Returns whether a partition with this ISR may have records or a leader that this broker does not know.
-    pub fn is_stale(&self, isr: &[BrokerId]) -> bool {
-        !isr.iter().all(|member| self.reachable.contains(member))
+    /// Returns whether a partition may have records or a leader that this broker does not know.
+    pub fn is_stale(&self, entry: &PartitionEntry) -> bool {
+        let needed = if self.has_controller { entry.leader.as_slice() } else { &entry.isr };
+        !needed.iter().all(|member| self.reachable.contains(member))
     }
 
-    /// Returns whether a client of partitions with these ISRs should use another broker. While some of them work here, that
+    /// Returns whether a client of these partitions should use another broker. While some of them work here, that
     /// takes evidence that another broker can do better.
-    pub fn turns_away<'a>(&self, isrs: impl IntoIterator<Item = &'a [BrokerId]>) -> bool {
+    pub fn turns_away<'a>(&self, entries: impl IntoIterator<Item = &'a PartitionEntry>) -> bool {
         let (mut has_stale, mut has_current) = (false, false);
-        for isr in isrs {
-            match self.is_stale(isr) {
+        for entry in entries {
+            match self.is_stale(entry) {
                 true => has_stale = true,
                 false => has_current = true,
             }
@@ -94,6 +117,7 @@ impl Detached {
 #[derive(Debug)]
 pub struct Contact {
     me: BrokerId,
+    rules: Rules,
     now: u64,
     /// When the controller last confirmed that this broker is a live member.
     confirmed_at: u64,
@@ -103,8 +127,8 @@ pub struct Contact {
 
 impl Contact {
     /// Starts in contact, because a broker gets its first image from a controller.
-    pub fn new(me: BrokerId) -> Self {
-        Self { me, now: 0, confirmed_at: 0, reached_at: BTreeMap::new(), excluded_at: None }
+    pub fn new(me: BrokerId, rules: Rules) -> Self {
+        Self { me, rules, now: 0, confirmed_at: 0, reached_at: BTreeMap::new(), excluded_at: None }
     }
 
     /// Advances the time, and returns whom to ask. `brokers` are all that are registered, including fenced ones.
@@ -139,7 +163,7 @@ impl Contact {
         }
 
         let newest = theirs.filter(|theirs| theirs.at > own.at).unwrap_or(own);
-        let is_fenced = !newest.alive.contains(&self.me);
+        let is_fenced = !newest.alive.contains(&self.me) && !self.rules.without(Weakening::FencingIgnored);
         let is_behind = is_fenced || local.is_disk_stalled;
         if is_behind && theirs.is_some_and(|theirs| theirs.is_serving) {
             self.excluded_at = Some(self.now);
@@ -159,15 +183,27 @@ impl Contact {
 
     /// Returns `None` while the broker is in contact.
     pub fn detached(&self, local: &Local) -> Option<Detached> {
-        if self.now - self.confirmed_at < TIMEOUT_TICKS && !local.is_disk_stalled {
-            return None;
+        let is_in_contact = self.now - self.confirmed_at < TIMEOUT_TICKS && !local.is_disk_stalled;
+        if is_in_contact || self.rules.without(Weakening::NeverDetached) {
+            return self.partly_cut_off(local);
         }
 
         // A broker that cannot write learns of no records and no images, whomever it reaches.
         let peers = self.reached_at.keys().copied().filter(|_| !local.is_disk_stalled);
         Some(Detached {
             reachable: peers.chain([self.me]).collect(),
-            is_excluded: self.excluded_at.is_some(),
+            is_excluded: self.excluded_at.is_some() || self.rules.without(Weakening::ExcludedBySilence),
+            has_controller: false,
+        })
+    }
+
+    fn partly_cut_off(&self, local: &Local) -> Option<Detached> {
+        // Without a controller, dead brokers stay in the image and look like cut links.
+        let is_cut = local.membership.is_serving && !local.cut_from.is_empty();
+        (is_cut && !self.rules.without(Weakening::LinksIgnored)).then(|| Detached {
+            reachable: &local.membership.alive - &local.cut_from,
+            is_excluded: local.has_most_cuts,
+            has_controller: true,
         })
     }
 
@@ -181,6 +217,7 @@ impl Contact {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::ids::{LeaderEpoch, PartEpoch};
     use uuid::Uuid;
 
     const ME: BrokerId = BrokerId(1);
@@ -199,7 +236,28 @@ mod tests {
     }
 
     fn local(controller: Option<BrokerId>) -> Local {
-        Local { membership: membership(5, &ALL, controller.is_some()), controller, is_disk_stalled: false }
+        Local {
+            membership: membership(5, &ALL, controller.is_some()),
+            controller,
+            is_disk_stalled: false,
+            cut_from: BTreeSet::new(),
+            has_most_cuts: false,
+        }
+    }
+
+    /// Returns a partition that the first member of its ISR leads.
+    fn entry(isr: &[BrokerId]) -> PartitionEntry {
+        PartitionEntry {
+            replicas: isr.to_vec(),
+            adding: Vec::new(),
+            removing: Vec::new(),
+            isr: isr.to_vec(),
+            leader: isr.first().copied(),
+            leader_epoch: LeaderEpoch(1),
+            former_min_isr: None,
+            placement: Default::default(),
+            part_epoch: PartEpoch(1),
+        }
     }
 
     /// Runs for one timeout, in which only these sources respond.
@@ -219,7 +277,7 @@ mod tests {
 
     #[test]
     fn contact_takes_a_response_of_the_controller_and_not_only_its_heartbeats() {
-        let (mut contact, local) = (Contact::new(ME), local(Some(CONTROLLER)));
+        let (mut contact, local) = (Contact::new(ME, Rules::default()), local(Some(CONTROLLER)));
 
         for response in [Some(membership(5, &ALL, true)), None] {
             assert!(run(&mut contact, &local, &[]).is_some());
@@ -230,21 +288,25 @@ mod tests {
     #[test]
     fn without_a_controller_a_partition_is_current_if_its_whole_isr_responds() {
         let responses = [(Source::Broker(PEER), Some(membership(5, &ALL, false)))];
-        let detached = run(&mut Contact::new(ME), &local(None), &responses).unwrap();
+        let detached = run(&mut Contact::new(ME, Rules::default()), &local(None), &responses).unwrap();
 
-        assert!(!detached.is_stale(&[ME]) && !detached.is_stale(&[ME, PEER]) && detached.is_stale(&ALL));
-        assert!(detached.turns_away([&ALL[..]]));
-        assert!(!detached.turns_away([&ALL[..], &[ME, PEER]]) && !detached.turns_away([]));
+        assert!(
+            !detached.is_stale(&entry(&[ME]))
+                && !detached.is_stale(&entry(&[ME, PEER]))
+                && detached.is_stale(&entry(&ALL))
+        );
+        assert!(detached.turns_away([&entry(&ALL)]));
+        assert!(!detached.turns_away([&entry(&ALL), &entry(&[ME, PEER])]) && !detached.turns_away([]));
     }
 
     #[test]
     fn a_broker_is_excluded_only_while_others_report_that_they_serve_without_it() {
         for source in [Source::Broker(PEER), Source::Discovery] {
-            let mut contact = Contact::new(ME);
+            let mut contact = Contact::new(ME, Rules::default());
             let responses = [(source, Some(membership(6, &[PEER, CONTROLLER], true)))];
 
             let detached = run(&mut contact, &local(None), &responses).unwrap();
-            assert!(detached.is_excluded && detached.turns_away([&[ME][..], &[ME, PEER]]));
+            assert!(detached.is_excluded && detached.turns_away([&entry(&[ME]), &entry(&[ME, PEER])]));
             assert!(!run(&mut contact, &local(None), &[]).unwrap().is_excluded);
         }
     }
@@ -255,7 +317,9 @@ mod tests {
 
         for theirs in [membership(4, &[PEER], true), membership(6, &[PEER], false), foreign] {
             let responses = [(Source::Broker(PEER), Some(theirs))];
-            assert!(!run(&mut Contact::new(ME), &local(None), &responses).unwrap().is_excluded);
+            assert!(
+                !run(&mut Contact::new(ME, Rules::default()), &local(None), &responses).unwrap().is_excluded
+            );
         }
     }
 
@@ -264,18 +328,33 @@ mod tests {
         let local = Local { membership: membership(6, &[PEER, CONTROLLER], false), ..local(None) };
         let responses = [(Source::Broker(PEER), Some(membership(5, &ALL, true)))];
 
-        assert!(run(&mut Contact::new(ME), &local, &responses).unwrap().is_stale(&[PEER]));
+        assert!(
+            run(&mut Contact::new(ME, Rules::default()), &local, &responses)
+                .unwrap()
+                .is_stale(&entry(&[PEER]))
+        );
     }
 
     #[test]
     fn a_stalled_disk_detaches_a_broker_but_excludes_it_only_if_another_one_serves() {
         let local = Local { is_disk_stalled: true, controller: Some(ME), ..local(None) };
-        assert!(Contact::new(ME).detached(&local).is_some());
+        assert!(Contact::new(ME, Rules::default()).detached(&local).is_some());
 
         for is_serving in [false, true] {
             let responses = [(Source::Broker(PEER), Some(membership(5, &ALL, is_serving)))];
-            let expected = Detached { reachable: [ME].into(), is_excluded: is_serving };
-            assert_eq!(run(&mut Contact::new(ME), &local, &responses), Some(expected));
+            let expected =
+                Detached { reachable: [ME].into(), is_excluded: is_serving, has_controller: false };
+            assert_eq!(run(&mut Contact::new(ME, Rules::default()), &local, &responses), Some(expected));
         }
+    }
+
+    #[test]
+    fn with_a_controller_a_cut_link_affects_only_the_partitions_that_its_other_end_leads() {
+        let contact = Contact::new(ME, Rules::default());
+        let cut = |controller| Local { cut_from: [PEER].into(), ..local(controller) };
+
+        let detached = contact.detached(&cut(Some(CONTROLLER))).unwrap();
+        assert!(detached.is_stale(&entry(&[PEER, ME])) && !detached.is_stale(&entry(&[CONTROLLER, PEER])));
+        assert_eq!(contact.detached(&cut(None)), None);
     }
 }

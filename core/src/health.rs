@@ -34,6 +34,8 @@ const SETTLING_REPORTS: u64 = 10;
 /// A write that takes this long explains why its broker does not respond.
 const WAITING_MS: u64 = 1_000;
 const STALLED_MS: u64 = 5_000;
+/// A write that starts a segment or a checkpoint takes many syncs, so on a slow disk it also gets the time of this many.
+const STALLED_SYNCS: u64 = 32;
 /// A broker is slow if its delay exceeds both its threshold and this multiple of its peers' median.
 const SLOW_FACTOR: u64 = 4;
 const SLOW_SYNC_MS: u64 = 200;
@@ -58,6 +60,8 @@ pub struct Observation {
     pub disk_full: bool,
     /// Corrupt data is known, and not repaired yet.
     pub corrupt: bool,
+    /// New client connections are refused.
+    pub at_connection_limit: bool,
     /// See [`crate::partition::Replicas::unresponsive`].
     pub unresponsive: BTreeSet<BrokerId>,
 }
@@ -218,8 +222,15 @@ impl Monitor {
     }
 
     fn own_report(&self, observation: Observation) -> Report {
-        let Observation { unfinished_ms, disk_full, corrupt, unresponsive: mut unreachable, .. } =
-            observation;
+        let Observation {
+            unfinished_ms,
+            disk_full,
+            corrupt,
+            at_connection_limit,
+            unresponsive: mut unreachable,
+            ..
+        } = observation;
+        let unfinished_ms = if self.rules.without(Weakening::NoWatchdog) { 0 } else { unfinished_ms };
         let timeout = self.time_of(MISSED_REPORTS);
         let silent = self.members.iter().filter(|(_, member)| self.steady > member.heard_at + timeout);
         unreachable.extend(silent.map(|(id, _)| *id));
@@ -232,6 +243,7 @@ impl Monitor {
             unfinished_ms,
             disk_full,
             corrupt,
+            at_connection_limit,
             unreachable,
         }
     }
@@ -257,6 +269,8 @@ impl Monitor {
         handicaps.extend(
             links.iter().filter(|(one, other)| image.is_alive(*one) && image.is_alive(*other)).map(link),
         );
+        let refusing = self.reports().filter(|(_, report)| report.at_connection_limit);
+        handicaps.extend(refusing.map(|(broker, _)| Fault { broker, cause: Cause::ConnectionLimit }));
         faults.extend(&handicaps);
 
         for broker in image.missed().filter(|id| !slow.contains(id)) {
@@ -296,13 +310,14 @@ impl Monitor {
         let sync = |it: &Report| Delay { worst_ms: it.sync.worst_ms.max(it.unfinished_ms), ..it.sync };
 
         is_slow(Cause::DiskStalled, STALLED_MS, unfinished)
+            .filter(|_| self.is_stalled(report))
             .or_else(|| is_slow(Cause::CpuStarved, SLOW_PAUSE_MS, |it| it.pause))
             .or_else(|| is_slow(Cause::DiskSlow, SLOW_SYNC_MS, sync))
             .or_else(|| is_slow(Cause::NetworkSlow, SLOW_ROUND_TRIP_MS, |it| it.round_trip))
     }
 
     fn is_stalled(&self, report: &Report) -> bool {
-        report.unfinished_ms >= STALLED_MS * self.timeout_scale
+        report.unfinished_ms >= (STALLED_MS * self.timeout_scale).max(STALLED_SYNCS * report.sync.best_ms)
     }
 
     /// Returns the links that one end reports as down, unless the state of an end explains that. The lower id comes first.
@@ -342,7 +357,10 @@ impl Monitor {
             self.episodes.iter().filter(|(_, episode)| self.steady <= episode.seen_at + episode.hold_ms);
         for (fault, _) in held {
             let Some(peer) = fault.cause.peer() else {
-                self.assessment.impaired.insert(fault.broker);
+                match fault.cause {
+                    Cause::ConnectionLimit => self.assessment.at_connection_limit.insert(fault.broker),
+                    _ => self.assessment.impaired.insert(fault.broker),
+                };
                 continue;
             };
             if image.is_alive(fault.broker) && image.is_alive(peer) {
@@ -373,4 +391,23 @@ fn median(values: impl Iterator<Item = u64>) -> Option<u64> {
     let mut values: Vec<_> = values.collect();
     values.sort_unstable();
     values.get(values.len() / 2).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_of_many_slow_syncs_is_no_stall() {
+        let is_stalled = |sync_ms, unfinished_ms| {
+            let mut monitor = Monitor::new(0, BrokerId(1), RunId(uuid::Uuid::nil()), 1, Rules::default());
+            (0..3).for_each(|_| monitor.syncs.add(sync_ms));
+            monitor.is_stalled(&monitor.own_report(Observation { unfinished_ms, ..Observation::default() }))
+        };
+
+        assert_eq!(
+            [is_stalled(2, 6_000), is_stalled(800, 6_000), is_stalled(800, 30_000)],
+            [true, false, true]
+        );
+    }
 }

@@ -5,16 +5,23 @@
 use crate::control::image::Image;
 use crate::ids::{At, BrokerId, ClusterId, LeaderEpoch, Offset, TopicPartition};
 use crate::record::{Batch, Producer};
+use crate::rules::{Rules, Weakening};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Returns a batch if it can hold the first of the `wanted` offsets in a log with these epoch starts (R2). Replicas join gaps
 /// differently, so a gap is cut to those offsets.
-pub fn fitted(batch: Batch, wanted: Range<Offset>, epochs: &[(LeaderEpoch, Offset)]) -> Option<Batch> {
+pub fn fitted(
+    batch: Batch,
+    wanted: Range<Offset>,
+    epochs: &[(LeaderEpoch, Offset)],
+    rules: Rules,
+) -> Option<Batch> {
     let (epoch, span) = (batch.leader_epoch(), batch.base_offset()..batch.end_offset());
     let index = epochs.iter().rposition(|(_, start)| *start <= wanted.start)?;
-    if epochs[index].0 != epoch || !span.contains(&wanted.start) {
+    let is_same_epoch = epochs[index].0 == epoch || rules.without(Weakening::RepairFromAnyEpoch);
+    if !is_same_epoch || !span.contains(&wanted.start) {
         return None;
     }
 
@@ -101,17 +108,18 @@ pub enum StillNeeded {
 ///
 /// # Errors
 /// See [`StillNeeded`].
-pub fn may_replace_volume(responses: &BTreeMap<BrokerId, Coverage>) -> Result<(), StillNeeded> {
+pub fn may_replace_volume(responses: &BTreeMap<BrokerId, Coverage>, rules: Rules) -> Result<(), StillNeeded> {
     let newest = responses.values().max_by_key(|coverage| coverage.at).ok_or(StillNeeded::NoMajority)?;
     // A broker with an older image may have left an ISR since.
     let current = || responses.values().filter(|coverage| coverage.at == newest.at);
-    if current().filter(|coverage| coverage.is_voter).count() * 2 <= newest.voters {
+    let has_majority = current().filter(|coverage| coverage.is_voter).count() * 2 > newest.voters;
+    if !has_majority && !rules.without(Weakening::ReplaceNeededVoter) {
         return Err(StillNeeded::NoMajority);
     }
 
     let held: BTreeSet<_> = current().flat_map(|coverage| &coverage.held).collect();
     let mut lacking = newest.lacking.iter().filter(|(at, _)| !held.contains(at));
-    match lacking.next() {
+    match lacking.next().filter(|_| !rules.without(Weakening::ReplaceOnlyReplica)) {
         Some((_, name)) => Err(StillNeeded::OnlyReplica { first: name.clone(), count: 1 + lacking.count() }),
         None => Ok(()),
     }
@@ -131,7 +139,7 @@ mod tests {
     }
 
     fn decide(responses: &[Coverage]) -> Result<(), StillNeeded> {
-        may_replace_volume(&(1..).map(BrokerId).zip(responses.iter().cloned()).collect())
+        may_replace_volume(&(1..).map(BrokerId).zip(responses.iter().cloned()).collect(), Rules::default())
     }
 
     #[test]

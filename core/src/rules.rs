@@ -119,12 +119,28 @@ pub enum Weakening {
     NoReturnDelay,
     /// A leader removes followers from the ISR although it could not commit without them (`leader_reaches_no_follower`).
     FollowersBlamed,
+    /// A write that never completes is no fault (`leader_disk_hangs`).
+    NoWatchdog,
+    /// A broker without a controller trusts its view of all partitions (`broker_is_cut_off`).
+    NeverDetached,
+    /// Any response of a peer counts as contact, even if this broker is fenced (`fenced_broker_reaches_its_replicas`).
+    FencingIgnored,
+    /// A broker with a controller keeps its clients, whichever leaders it reaches (`broker_reaches_only_the_controller`).
+    LinksIgnored,
+    /// A broker without a controller assumes that others serve without it (`controller_majority_is_lost`).
+    ExcludedBySilence,
+    /// A corrupt batch is replaced by any batch with its offsets (`repair_meets_a_diverged_replica`).
+    RepairFromAnyEpoch,
+    /// A corrupt volume is given up although a partition has no other in-sync replica (`corrupt_volume_has_the_only_replica`).
+    ReplaceOnlyReplica,
+    /// A corrupt volume is given up although its vote is needed (`corrupt_volume_has_a_needed_vote`).
+    ReplaceNeededVoter,
 }
 
 /// The rules that hold: all of them, unless a test has switched some off. Without the feature `weakened` none can be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rules {
-    off: u64,
+    off: u128,
 }
 
 impl Rules {

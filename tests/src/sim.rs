@@ -8,6 +8,7 @@ pub mod changes;
 pub mod checks;
 pub mod clients;
 pub mod confirms;
+mod contact;
 mod control_shell;
 pub mod coordinators;
 pub mod disk;

@@ -130,7 +130,18 @@ impl Broker {
 
     /// Returns what the control plane shows.
     pub fn status(&self) -> Status {
-        self.inner.control.status.borrow().clone()
+        let status = self.inner.control.status.borrow().clone();
+        // A control plane that waits for a hung disk keeps showing its last state.
+        if self.has_lost_controller() {
+            Status { controller: None, leading: false, ..status }
+        } else {
+            status
+        }
+    }
+
+    /// Returns whether a controller is known to serve without this broker.
+    pub(crate) fn has_lost_controller(&self) -> bool {
+        self.ends().detached().borrow().as_ref().is_some_and(|it| it.is_excluded && !it.has_controller)
     }
 
     /// Returns a broker's endpoint from the image, discovery, configuration or gossip (in that order of trust).

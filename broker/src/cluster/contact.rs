@@ -6,6 +6,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;
 use pubsub_core::contact::{Contact, Detached, Local, Membership, Source, TICK_MS};
+use pubsub_core::rules::Rules;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::MissedTickBehavior;
@@ -18,15 +19,8 @@ impl Broker {
     /// Returns the inputs of [`Contact`]; `None` until this broker has joined a cluster.
     pub(crate) fn local_contact(&self) -> Option<Local> {
         let image = self.image()?;
-        let is_disk_stalled = self.inner.health.assessment.borrow().is_stalled(self.id());
-
-        let status = self.inner.control.status.borrow();
-        let is_serving = status.controller.is_some() && status.registered && !is_disk_stalled;
-        Some(Local {
-            membership: Membership::of(&image, is_serving),
-            controller: status.controller,
-            is_disk_stalled,
-        })
+        let health = self.inner.health.assessment.borrow();
+        Some(Local::new(self.id(), &image, &self.inner.control.status.borrow(), &health))
     }
 }
 
@@ -40,7 +34,7 @@ pub(crate) async fn run(
     timeout_scale: u32,
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
-    let mut contact = Contact::new(broker.id());
+    let mut contact = Contact::new(broker.id(), Rules::default());
     let mut ticks = tokio::time::interval(Duration::from_millis(TICK_MS) * timeout_scale.max(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -117,7 +111,12 @@ fn publish(broker: &Broker, detached: Option<Detached>) {
     }
 
     match &detached {
-        Some(Detached { reachable, is_excluded }) => tracing::warn!(
+        Some(Detached { reachable, is_excluded, has_controller: true }) => tracing::warn!(
+            reachable = ?Vec::from_iter(reachable.iter().map(|id| id.0)),
+            others_serve = is_excluded,
+            "this broker is cut off from some others: it serves only partitions whose leaders are reachable"
+        ),
+        Some(Detached { reachable, is_excluded, has_controller: false }) => tracing::warn!(
             reachable = ?Vec::from_iter(reachable.iter().map(|id| id.0)),
             others_serve = is_excluded,
             "this broker is cut off from the controller or its disk is stalled: it serves only partitions \

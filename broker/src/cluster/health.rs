@@ -9,6 +9,7 @@ use crate::cluster::control::{ControlHandle, ToControl};
 use crate::cluster::replicas::ReplicasHandle;
 use crate::cluster::watchdog::{Watchdog, WriteCounts};
 use crate::metrics::Metrics;
+use crate::net::descriptors;
 use crate::peer::endpoints::Endpoints;
 use crate::peer::rpc::PeerClient;
 use crate::store::Store;
@@ -126,15 +127,19 @@ impl HealthTask {
         }
     }
 
-    fn observe(&self, syncs: &mut watch::Receiver<Duration>, watchdogs: &mut [Watchdog]) -> Observation {
+    fn observe(&self, syncs: &mut watch::Receiver<Duration>, watchdogs: &mut [Watchdog; 3]) -> Observation {
         let sync = syncs.borrow_and_update();
-        self.parts.metrics.health.sync_seconds.set(sync.as_secs_f64());
+        let unfinished_ms = watchdogs.each_mut().map(|watchdog| watchdog.check() * TICK_MS);
+        let [probe_ms, ..] = unfinished_ms;
+        self.parts.metrics.health.sync_seconds.set(Duration::from_millis(probe_ms).max(*sync).as_secs_f64());
+
         Observation {
             sync_ms: sync.has_changed().then(|| millis(*sync)),
             round_trip_ms: self.outboxes.take_round_trip().map(millis),
-            unfinished_ms: watchdogs.iter_mut().map(Watchdog::check).max().unwrap_or(0) * TICK_MS,
+            unfinished_ms: unfinished_ms.into_iter().max().unwrap_or(0),
             disk_full: self.parts.control.status.borrow().risks.disk_full.contains(&self.parts.me),
             corrupt: !self.parts.store.corruption().partitions().is_empty(),
+            at_connection_limit: descriptors::is_at_limit(),
             unresponsive: self.parts.replicas.signals.unresponsive.borrow().clone(),
         }
     }

@@ -28,7 +28,7 @@ impl Broker {
         // Silence alone is no reason: if no broker has a controller, all would leave the load balancer.
         if self.ends().detached().borrow().as_ref().is_some_and(|detached| detached.is_excluded) {
             return Err(
-                "the other brokers serve without this one: it is cut off from the controller, or its \
+                "the other brokers serve without this one: it is cut off from some or all of them, or its \
                 disk is stalled"
                     .to_owned(),
             );

@@ -122,7 +122,7 @@ impl Ends {
         self.detached.borrow().as_ref().is_some_and(|detached| {
             let image = self.images.borrow();
             let entry = image.as_deref().and_then(|image| image.partition(partition));
-            entry.is_some_and(|entry| detached.is_stale(&entry.isr))
+            entry.is_some_and(|entry| detached.is_stale(entry))
         })
     }
 

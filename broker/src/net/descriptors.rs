@@ -155,6 +155,11 @@ pub(crate) fn raise_limit() {
     }
 }
 
+/// Returns whether the next client would be refused.
+pub(crate) fn is_at_limit() -> bool {
+    BUDGET.clients.available_permits() == 0
+}
+
 pub(crate) fn register_metrics(registry: &mut Registry) {
     let limit: Gauge = Gauge::default();
     limit.set(i64::try_from(BUDGET.clients_max).expect("the limit is capped"));

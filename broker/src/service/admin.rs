@@ -156,6 +156,10 @@ impl Service {
             if cx.is_forwarded() { deadline.min(Instant::now() + FORWARDED_WAIT) } else { deadline };
         let mut perhaps = false;
         loop {
+            if self.broker.has_lost_controller() {
+                return Err(if perhaps { unknown(self.cut_off()) } else { self.cut_off() });
+            }
+
             let status = self.broker.status();
             let attempt = match status.controller.filter(|id| *id != self.id && !cx.is_forwarded()) {
                 _ if status.leading => self.propose(changes, deadline, &mut perhaps).await,

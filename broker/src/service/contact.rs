@@ -13,9 +13,14 @@ impl Service {
         self.broker.ends().detached().borrow().clone()
     }
 
-    /// Returns whether this broker has lost contact with the controller, or its disk is stalled.
+    /// Returns whether this broker has lost contact with the controller or another live broker, or its disk is stalled.
     pub(crate) fn is_detached(&self) -> bool {
         self.detached().is_some()
+    }
+
+    /// Returns whether requests to another broker are known to get no response.
+    pub(crate) fn is_cut_from(&self, peer: BrokerId) -> bool {
+        self.broker.ends().detached().borrow().as_ref().is_some_and(|it| !it.reachable.contains(&peer))
     }
 
     /// Returns whether other brokers are known to serve without this one.
@@ -50,7 +55,7 @@ impl Service {
         let Some(image) = self.broker.image() else { return Ok(()) };
 
         let entries = partitions.into_iter().filter_map(|at| image.partition(at));
-        if !detached.turns_away(entries.map(|entry| &entry.isr[..])) {
+        if !detached.turns_away(entries) {
             return Ok(());
         }
 
@@ -67,7 +72,7 @@ impl Service {
 
         let name = TopicName::try_from(GROUPS_TOPIC).expect("a valid name");
         let partitions = image.topic_by_name(&name).into_iter().flat_map(|(_, topic)| &topic.partitions);
-        detached.turns_away(partitions.map(|entry| &entry.isr[..]))
+        detached.turns_away(partitions)
     }
 
     /// Completes when [`Service::has_lost_coordinators`] has this value.

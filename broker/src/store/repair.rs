@@ -10,6 +10,7 @@ use super::{Form, Store, StoreError};
 use pubsub_core::ids::{Offset, TopicPartition};
 use pubsub_core::record::Batch;
 use pubsub_core::repair::fitted;
+use pubsub_core::rules::Rules;
 use std::collections::VecDeque;
 use std::ops::Range;
 use tokio::sync::oneshot;
@@ -154,7 +155,8 @@ impl Store {
             }
 
             let next = local.pop_front().or_else(|| copies.pop_front());
-            let Some(batch) = next.and_then(|batch| fitted(batch, wanted.clone(), &epochs)) else {
+            let Some(batch) = next.and_then(|batch| fitted(batch, wanted.clone(), &epochs, Rules::default()))
+            else {
                 return Ok(None);
             };
             let may_begin_earlier =

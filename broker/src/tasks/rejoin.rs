@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use pubsub_core::ids::BrokerId;
 use pubsub_core::repair::{Coverage, CoverageRequest, StillNeeded, may_replace_volume};
+use pubsub_core::rules::Rules;
 use pubsub_core::wire::discovery::{DiscoveryEndpoint, DiscoveryMap};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,7 +55,7 @@ impl Rejoin {
                 .filter(|id| **id != from)
                 .map(|&to| self.coverage(CoverageRequest { from, to, cluster }));
             let responses = join_all(requests).await.into_iter().flatten().collect();
-            match may_replace_volume(&responses) {
+            match may_replace_volume(&responses, Rules::default()) {
                 Ok(()) => break,
                 Err(reason) if Instant::now() >= deadline => return Err(reason.into()),
                 Err(StillNeeded::OnlyReplica { .. }) => {

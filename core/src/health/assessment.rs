@@ -13,19 +13,33 @@ pub struct Assessment {
     pub impaired: BTreeSet<BrokerId>,
     /// How many of each broker's links to live brokers are, or recently were, down.
     pub links_down: BTreeMap<BrokerId, usize>,
+    /// Brokers that refuse, or recently refused, new clients. They replicate as usual, but Kafka clients must reach a leader.
+    pub at_connection_limit: BTreeSet<BrokerId>,
     /// How long a sync or a pause takes at present, if that is long enough to matter. Timeouts grow with it.
     pub allowance_ms: u64,
 }
 
 impl Assessment {
     /// Orders brokers by how badly they would lead, the best first.
-    pub fn handicap(&self, id: BrokerId) -> (bool, usize) {
-        (self.impaired.contains(&id), self.links_down.get(&id).copied().unwrap_or(0))
+    pub fn handicap(&self, id: BrokerId) -> (bool, usize, bool) {
+        (
+            self.impaired.contains(&id),
+            self.links_down.get(&id).copied().unwrap_or(0),
+            self.at_connection_limit.contains(&id),
+        )
     }
 
-    /// Returns whether a broker is impaired, or has a link that is down.
+    /// Returns whether a broker is impaired, has a link that is down, or refuses new clients.
     pub fn is_handicapped(&self, id: BrokerId) -> bool {
-        self.handicap(id) != (false, 0)
+        self.handicap(id) != (false, 0, false)
+    }
+
+    /// Returns the other ends of a broker's links that are down.
+    pub fn cut_from(&self, id: BrokerId) -> impl Iterator<Item = BrokerId> {
+        self.faults.iter().filter_map(move |fault| match fault.cause.peer()? {
+            peer if peer == id => Some(fault.broker),
+            peer => (fault.broker == id).then_some(peer),
+        })
     }
 
     /// Returns whether a broker's writes have stopped completing.
@@ -58,6 +72,8 @@ pub enum Cause {
     CpuStarved,
     /// Its round trips take far longer than its peers'.
     NetworkSlow,
+    /// It has as many client connections as its limit on open files allows.
+    ConnectionLimit,
     /// It is down, or cut off from all others.
     Unreachable,
     /// It and this other broker cannot reach each other, in one direction or both.
@@ -74,6 +90,7 @@ impl Cause {
             Self::CorruptData => "corrupt_data",
             Self::CpuStarved => "cpu_starved",
             Self::NetworkSlow => "network_slow",
+            Self::ConnectionLimit => "connection_limit",
             Self::Unreachable => "unreachable",
             Self::LinkDown(_) => "link_down",
         }
@@ -105,6 +122,9 @@ impl fmt::Display for Fault {
             Cause::CpuStarved => write!(f, "broker {id} gets far less CPU time than the other brokers"),
             Cause::NetworkSlow => {
                 write!(f, "the network of broker {id} is far slower than that of the other brokers")
+            }
+            Cause::ConnectionLimit => {
+                write!(f, "broker {id} is at its connection limit, and refuses new clients")
             }
             Cause::Unreachable => write!(f, "broker {id} is unreachable"),
             Cause::LinkDown(peer) => write!(f, "the link between brokers {id} and {peer} is down"),

@@ -21,6 +21,7 @@ pub struct Report {
     pub(super) unfinished_ms: u64,
     pub(super) disk_full: bool,
     pub(super) corrupt: bool,
+    pub(super) at_connection_limit: bool,
     /// Peers that it does not hear from, or cannot replicate to.
     pub(super) unreachable: BTreeSet<BrokerId>,
 }

@@ -432,6 +432,9 @@ impl World {
             if !whole {
                 return Some(format!("broker {id}: {status:?}, newest image {}", image.at));
             }
+            if let Some(detached) = self.detached(id) {
+                return Some(format!("broker {id}: {detached:?}"));
+            }
         }
         logs::partitions(image).find_map(|(partition, min_isr, entry)| {
             if self.logs.is_excused(partition, min_isr) || self.is_lost(entry, min_isr) {

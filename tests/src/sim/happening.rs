@@ -21,7 +21,7 @@ pub(crate) enum Happening {
     ControlTick { process: u64 },
     /// A tick of the replicas is due.
     ReplicasTick { process: u64 },
-    /// A tick of the health monitor is due.
+    /// A tick of the health monitor and of the contact rules is due.
     HealthTick { process: u64 },
     /// A slow write of election state completes. It is the first of these actions.
     Persisted { process: u64, took_ms: u64, actions: Vec<control::Action> },

@@ -46,8 +46,11 @@ impl World {
         let Some(process) = node.process.as_mut() else { return };
         let (serial, local) = (process.serial, process.clock.local(now));
 
-        let mut observation =
-            Observation { unresponsive: process.replicas.unresponsive(), ..Observation::default() };
+        let mut observation = Observation {
+            unresponsive: process.replicas.unresponsive(),
+            at_connection_limit: process.at_connection_limit,
+            ..Observation::default()
+        };
         match now.checked_sub(process.probe_at) {
             Some(age) if age >= node.sync_ms => {
                 observation.sync_ms = Some(node.sync_ms);
@@ -60,7 +63,7 @@ impl World {
         let reports = process.monitor.step(local, process.control.image().map(AsRef::as_ref), observation);
         let after = process.monitor.assessment().clone();
         for (to, report) in reports {
-            self.notify(id, to, Notice::Report(report));
+            self.send_body(id, to, Body::Notice(Notice::Report(report)));
         }
         if after != before {
             let input = Box::new(control::Input::Health(after.clone()));
@@ -71,15 +74,9 @@ impl World {
         self.schedule(now + TICK_MS, id, Happening::HealthTick { process: serial });
     }
 
-    pub(crate) fn notify(&mut self, from: BrokerId, to: BrokerId, notice: Notice) {
+    pub(crate) fn send_body(&mut self, from: BrokerId, to: BrokerId, body: Body) {
         let hard = &self.nodes[&from].disk.hard;
-        let packet = Packet {
-            from,
-            from_storage: hard.storage_id,
-            cluster: hard.cluster_id,
-            to,
-            body: Body::Notice(notice),
-        };
+        let packet = Packet { from, from_storage: hard.storage_id, cluster: hard.cluster_id, to, body };
         if from == to { self.deliver(packet) } else { self.transmit(packet) }
     }
 

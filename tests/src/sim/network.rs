@@ -1,6 +1,7 @@
 //! The simulated network: loss, delay, duplicates, reordering, one-way cuts, and packets that a script holds back.
 
 use super::rng::Rng;
+use pubsub_core::contact::Membership;
 use pubsub_core::ids::{BrokerId, ClusterId, StorageId};
 use pubsub_core::partition::{RequestId, Role};
 use pubsub_core::peer::notice::Notice;
@@ -16,6 +17,10 @@ pub enum Body {
     Control(Message),
     /// A notice.
     Notice(Notice),
+    /// A request for the receiver's view of the live brokers.
+    MembershipRequest,
+    /// The response to it.
+    Membership(Option<Membership>),
     /// A replication request; `push` names it for its answer.
     Push {
         /// For the answer.
@@ -195,6 +200,7 @@ impl Network {
 pub fn kind(body: &Body) -> &'static str {
     match body {
         Body::Notice(_) => "notice",
+        Body::MembershipRequest | Body::Membership(_) => "membership",
         Body::Push { .. } => "push",
         Body::Answer { .. } => "answer",
         Body::Control(message) => match message {

@@ -2,6 +2,7 @@
 
 use super::coordinators::Coordinated;
 use super::disk::Disk;
+use pubsub_core::contact::Contact;
 use pubsub_core::control::{self, Control};
 use pubsub_core::health::Monitor;
 use pubsub_core::ids::{At, BrokerEpoch, BrokerId, RunId, TopicPartition};
@@ -69,8 +70,12 @@ pub struct Process {
     pub replicas: Replicas,
     /// Its health monitor.
     pub monitor: Monitor,
+    /// Its contact with the other brokers.
+    pub contact: Contact,
     /// When its current disk probe started, or its next one starts.
     pub probe_at: u64,
+    /// It refuses new clients.
+    pub at_connection_limit: bool,
     /// While its control plane waits for a slow write: the inputs that have arrived since.
     pub backlog: Option<Vec<control::Input>>,
     /// Its clock.

@@ -2,6 +2,7 @@
 
 mod bad_days;
 mod balance;
+mod cut_off;
 mod damage;
 mod election;
 mod groups;
@@ -9,6 +10,7 @@ mod idle;
 mod moves;
 mod partial;
 mod producers;
+mod repair;
 mod replication;
 mod transactions;
 mod volumes;
@@ -44,7 +46,7 @@ pub const MIXES: [Scenario; 9] = [
 ];
 
 /// The named courses of events that break naive designs.
-pub const NAMED: [Scenario; 82] = [
+pub const NAMED: [Scenario; 91] = [
     three("split_brain_classic_bully", election::split_brain_classic_bully),
     three("late_coordinator_message", election::late_coordinator_message),
     three("promise_forgotten_on_crash", election::promise_forgotten_on_crash),
@@ -95,6 +97,15 @@ pub const NAMED: [Scenario; 82] = [
     three("leader_reaches_no_follower", partial::leader_reaches_no_follower),
     three("one_link_is_cut", partial::one_link_is_cut),
     three("one_broker_is_starved", partial::one_broker_is_starved),
+    three("leader_is_at_its_connection_limit", partial::leader_is_at_its_connection_limit),
+    three("broker_is_cut_off", cut_off::broker_is_cut_off),
+    three("fenced_broker_reaches_its_replicas", cut_off::fenced_broker_reaches_its_replicas),
+    five("broker_reaches_only_the_controller", cut_off::broker_reaches_only_the_controller),
+    five("controller_majority_is_lost", cut_off::controller_majority_is_lost),
+    three("repair_meets_a_diverged_replica", repair::repair_meets_a_diverged_replica),
+    three("corrupt_volume_is_replaced", repair::corrupt_volume_is_replaced),
+    three("corrupt_volume_has_the_only_replica", repair::corrupt_volume_has_the_only_replica),
+    three("corrupt_volume_has_a_needed_vote", repair::corrupt_volume_has_a_needed_vote),
     three("idle_partitions_are_forgotten", idle::idle_partitions_are_forgotten),
     five("move_ends_before_sync", moves::move_ends_before_sync),
     five("drained_broker_is_taken_away", moves::drained_broker_is_taken_away),

@@ -181,7 +181,7 @@ impl World {
                 self.schedule_inner(id, Happening::Control { process: serial, input });
             }
             partition::Action::Visible { partition, .. } => self.follow_groups(id, partition)?,
-            partition::Action::Notify { to, notice } => self.notify(id, to, notice),
+            partition::Action::Notify { to, notice } => self.send_body(id, to, Body::Notice(notice)),
             // Seen before.
             partition::Action::Alarm { .. } | partition::Action::RecordsLost { .. } => {}
         }
@@ -307,6 +307,14 @@ impl World {
                 self.control_input(packet.to, control::Input::Message { from, from_storage, message })
             }
             Body::Notice(notice) => self.notice_arrives(packet.from, at, notice),
+            Body::MembershipRequest => {
+                self.report_membership(at, packet.from);
+                Ok(())
+            }
+            Body::Membership(theirs) => {
+                self.membership_arrives(packet.from, at, theirs.as_ref());
+                Ok(())
+            }
             Body::Push { push, process: asking, request } => {
                 self.pushes += 1;
                 let id = RequestId(self.pushes);

@@ -17,6 +17,7 @@ use super::rng::Rng;
 use super::trace::Trace;
 use super::transactors::Transactors;
 use super::workers::Workers;
+use pubsub_core::contact::Contact;
 use pubsub_core::control::{self, Control, ControlConfig, VERSIONS};
 use pubsub_core::health::Monitor;
 use pubsub_core::ids::{At, BrokerEpoch, BrokerId, RunId, StorageId};
@@ -171,6 +172,10 @@ impl World {
         self.rng = others;
     }
 
+    pub(crate) fn rules(&self) -> Rules {
+        Rules::all_but(&self.setup.weakened)
+    }
+
     /// Returns the simulated time, ms.
     pub fn now(&self) -> u64 {
         self.now
@@ -180,7 +185,7 @@ impl World {
     pub fn start(&mut self, id: BrokerId) {
         let (run_id, base, seed) = (RunId(self.rng.uuid()), self.rng.below(1_000_000), self.rng.bits());
         self.serial += 1;
-        let (serial, now) = (self.serial, self.now);
+        let (serial, now, rules) = (self.serial, self.now, self.rules());
         let genesis = (1..=self.setup.voters).map(BrokerId).collect();
         let config = ControlConfig {
             run_id,
@@ -195,9 +200,8 @@ impl World {
             preempt: self.preempt,
             timeout_scale: 1,
             seed,
-            rules: Rules::all_but(&self.setup.weakened),
+            rules,
         };
-        let rules = Rules::all_but(&self.setup.weakened);
         let node = self.nodes.get_mut(&id).expect("scripts name existing brokers");
         if node.process.is_some() {
             return;
@@ -213,7 +217,9 @@ impl World {
             control: Control::new(base, node.disk.hard.clone(), config),
             replicas: Replicas::new(base, replicas, node.disk.stored()),
             monitor: Monitor::new(base, id, run_id, 1, rules),
+            contact: Contact::new(id, rules),
             probe_at: now,
+            at_connection_limit: false,
             backlog: None,
             clock,
             applied: At::default(),
@@ -420,6 +426,7 @@ impl World {
             }
             Happening::HealthTick { process } if runs(process) => {
                 self.health_tick(id);
+                self.contact_tick(id);
                 Ok(())
             }
             Happening::Persisted { process, took_ms, actions } if runs(process) => {

@@ -78,6 +78,18 @@ async fn idle_connections_on_every_port_leave_descriptors_for_storage_peers_and_
     let http = Http::new();
     let health = http.get(&format!("{}/healthz/cluster", cluster.url(1))).await.unwrap().expect(200);
     assert_eq!(health["brokers_with_full_disk"], json!([]));
+    eventually(
+        "health names the limit, and a broker that Kafka clients can reach leads",
+        DEADLINE,
+        async || {
+            let health = http.get(&format!("{}/healthz/cluster", cluster.url(3))).await?.json();
+            ensure!(health["faults"] == json!([{"broker": 1, "cause": "connection_limit"}]), "{health}");
+            let leader = topic.replicas(3).await?["partitions"][0]["leader"].take();
+            ensure!(leader == 2 || leader == 3, "{leader} leads");
+            Ok(())
+        },
+    )
+    .await;
     let metrics = http.get(&format!("http://{probes}/metrics")).await.unwrap().text();
     assert!(metrics.contains("pubsub_client_connections 512\n"), "{metrics}");
 

@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
+use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::alone;
 use pubsub_tests::cluster::topic::Topic;
 use pubsub_tests::cluster::{Cluster, Settings, ids_of};
@@ -72,6 +73,31 @@ async fn a_leader_with_a_slow_disk_is_left_out_until_it_recovers() {
         cluster.slow_syncs(id, Duration::from_millis(500))
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_controller_whose_syncs_hang_stops_claiming_the_role_and_sends_administrators_away() {
+    let _alone = alone().await;
+    let (cluster, _, leader, hung) = start(Settings::with_sync_faults()).await;
+    let (http, url) = (Http::new(), cluster.url(hung));
+
+    cluster.hang_syncs(hung);
+    // This change blocks its control plane.
+    let create = format!("{url}/admin/topics?name=late&rf=2&timeout_ms=1000");
+    assert_ne!(http.post(&create).await.unwrap().status / 100, 2);
+    await_faults(&cluster, leader, json!([{"broker": hung, "cause": "disk_stalled"}])).await;
+    eventually("it reports that it is no controller", TIMEOUT, async || {
+        ensure!(http.get(&format!("{url}/metrics")).await?.text().contains("pubsub_is_controller 0"));
+        Ok(())
+    })
+    .await;
+
+    assert_eq!(http.post(&create).await.unwrap().expect_problem(503, "UNAVAILABLE")["ambiguous"], false);
+    let mut status = tokio::process::Command::new(binary("pubsub"));
+    let output = status.args(["cluster", "status", "-o", "json", "--broker", &url]).output().await.unwrap();
+    let status: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let shown = status["brokers"].as_array().unwrap().iter().find(|broker| broker["controller"] == true);
+    assert_ne!(shown.unwrap()["broker_id"], hung);
 }
 
 #[tokio::test(flavor = "multi_thread")]

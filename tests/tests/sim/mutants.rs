@@ -27,6 +27,9 @@ macro_rules! mutants {
         $(#[test] fn $test() { found(Weakening::$rule, &[$(($name, $seeds)),+]); })*
         /// Every rule that can be switched off.
         pub(crate) const TESTED: &[Weakening] = &[$(Weakening::$rule),*];
+        // A rule without a test is a compile error here.
+        #[allow(unreachable_patterns, reason = "some rules have several tests")]
+        const _: fn(Weakening) = |rule| match rule { $(Weakening::$rule)|* => () };
     };
 }
 
@@ -87,80 +90,20 @@ mutants! {
     electing_with_the_first_majority_is_found: NoWaitForVoters in "voter_forgets_during_a_full_restart" x 5;
     keeping_a_slow_leader_is_found: HandicappedLeads in "one_disk_is_slow" x 10;
     keeping_a_cut_off_leader_is_found: HandicappedLeads in "leader_reaches_no_follower" x 3;
+    keeping_a_leader_that_refuses_clients_is_found: HandicappedLeads in "leader_is_at_its_connection_limit" x 2;
     keeping_a_slow_follower_is_found: ImpairedStaysInIsr in "one_disk_is_slow" x 3;
     blaming_a_broker_among_slow_ones_is_found: AbsoluteSlowness in "all_disks_are_slow" x 3;
     ignoring_slow_syncs_is_found: FixedTimeouts in "all_disks_are_slow" x 5;
     never_backing_off_is_found: FixedTimeouts in "all_links_are_slow" x 3;
     returning_at_once_is_found: NoReturnDelay in "disk_is_slow_again_and_again" x 2;
     blaming_healthy_followers_is_found: FollowersBlamed in "leader_reaches_no_follower" x 3;
+    overlooking_a_hung_disk_is_found: NoWatchdog in "leader_disk_hangs" x 3;
+    trusting_an_outdated_view_is_found: NeverDetached in "broker_is_cut_off" x 3;
+    ignoring_the_own_fencing_is_found: FencingIgnored in "fenced_broker_reaches_its_replicas" x 5;
+    ignoring_cut_links_is_found: LinksIgnored in "broker_reaches_only_the_controller" x 3;
+    unreadiness_without_evidence_is_found: ExcludedBySilence in "controller_majority_is_lost" x 2;
+    repairing_from_a_diverged_log_is_found: RepairFromAnyEpoch in "repair_meets_a_diverged_replica" x 10;
+    giving_up_the_only_replica_is_found: ReplaceOnlyReplica in "corrupt_volume_has_the_only_replica" x 2;
+    giving_up_a_needed_vote_is_found: ReplaceNeededVoter in "corrupt_volume_has_a_needed_vote" x 2;
     obeying_an_empty_map_is_found: DiscoveryReplaces in "discovery_restart_empty" x 2;
-}
-
-#[test]
-fn every_rule_that_can_be_switched_off_is_tested() {
-    // The one place that names all of them: a new one is a compile error here.
-    let place = |rule: Weakening| match rule {
-        Weakening::NoMajority
-        | Weakening::ObeyStaleCoordinator
-        | Weakening::PromiseNotPersisted
-        | Weakening::DoubleVote
-        | Weakening::KeepOwnImage
-        | Weakening::CompareVersionOnly
-        | Weakening::NoEpochFence
-        | Weakening::NoBarrier
-        | Weakening::ApplyUncommitted
-        | Weakening::AmnesiacVoter
-        | Weakening::PromiseNamesBroker
-        | Weakening::OldCopyTrusted
-        | Weakening::AnyFeatureLevel
-        | Weakening::GenesisByMajority
-        | Weakening::OnlyFoundersAsked
-        | Weakening::CandidateSurvivesAccept
-        | Weakening::ShrinkBeforeCommit
-        | Weakening::PendingNotCounted
-        | Weakening::JoinAtHighWatermark
-        | Weakening::TruncateToHighWatermark
-        | Weakening::NoEpochSearch
-        | Weakening::AckOwnLogEnd
-        | Weakening::IgnoreLeaderEpoch
-        | Weakening::WipedStaysInIsr
-        | Weakening::NoBrokerEpoch
-        | Weakening::NoIsrFloor
-        | Weakening::CommitBelowMinIsr
-        | Weakening::UncleanElection
-        | Weakening::MoveWithoutSync
-        | Weakening::DrainWithoutSync
-        | Weakening::ResumeLeaderEpoch
-        | Weakening::NoSequenceCheck
-        | Weakening::UnprovenLeadership
-        | Weakening::UnprovenRefusal
-        | Weakening::TrimUncommitted
-        | Weakening::FencedCommits
-        | Weakening::SessionsOfBefore
-        | Weakening::AnswerBeforeCommit
-        | Weakening::KeysTogether
-        | Weakening::UnverifiedTransactions
-        | Weakening::RepeatedMarkers
-        | Weakening::MarkersBeforeDecision
-        | Weakening::StableAtHighWatermark
-        | Weakening::UnfencedTransactions
-        | Weakening::RebalanceWhileUnhealthy
-        | Weakening::ForgetWithReplicas
-        | Weakening::DiscardInSameEpoch
-        | Weakening::NoLogComparison
-        | Weakening::ComparisonTimesOut
-        | Weakening::NoVerifiedEpoch
-        | Weakening::NoWaitForVoters
-        | Weakening::HandicappedLeads
-        | Weakening::ImpairedStaysInIsr
-        | Weakening::AbsoluteSlowness
-        | Weakening::FixedTimeouts
-        | Weakening::NoReturnDelay
-        | Weakening::FollowersBlamed
-        | Weakening::DiscoveryReplaces => 58,
-    };
-    let mut rules = TESTED.to_vec();
-    rules.sort_unstable();
-    rules.dedup();
-    assert!(rules.iter().all(|rule| place(*rule) == rules.len()), "{rules:?}");
 }

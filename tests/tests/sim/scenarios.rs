@@ -69,6 +69,15 @@ scenarios! {
     leader_reaches_no_follower
     one_link_is_cut
     one_broker_is_starved
+    leader_is_at_its_connection_limit
+    broker_is_cut_off
+    broker_reaches_only_the_controller
+    fenced_broker_reaches_its_replicas
+    controller_majority_is_lost
+    repair_meets_a_diverged_replica
+    corrupt_volume_is_replaced
+    corrupt_volume_has_the_only_replica
+    corrupt_volume_has_a_needed_vote
     idle_partitions_are_forgotten
     move_ends_before_sync
     drained_broker_is_taken_away

@@ -427,7 +427,8 @@ impl Reading<'_> {
         let last = slot.page.as_ref().map(|page| page.replica);
         let candidates =
             image.and_then(|image| Some(self.candidates(image, image.partition(at)?, slot.cursor, last)));
-        let next = candidates.into_iter().flatten().find(|replica| !slot.failed_at.contains(replica));
+        let untried = candidates.into_iter().flatten().filter(|replica| !slot.failed_at.contains(replica));
+        let next = untried.min_by_key(|replica| self.service.is_cut_from(*replica));
         if next.is_none() {
             let error = slot.error.get_or_insert_with(|| nobody(at.partition));
             // An exact reader that is bound to this broker looks for the leader itself.

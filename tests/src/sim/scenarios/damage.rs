@@ -1,5 +1,6 @@
 //! A broker restarts without writes that it had synced, and cannot know.
 
+use super::repair::repair_batches;
 use super::replication::{Cast, cast, isr, new_leader, until_in_sync};
 use crate::sim::faults::{begin, one_replication_fault, restart, someone};
 use crate::sim::network::{Verdict, kind};
@@ -158,6 +159,7 @@ pub(super) fn damage_storm(world: &mut World) -> Flow {
         });
         let pause = world.rng.between((50, 600));
         world.run_for(pause)?;
+        repair_batches(world, damaged)?;
     }
     world.heal_and_converge()
 }

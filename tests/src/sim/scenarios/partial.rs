@@ -1,5 +1,6 @@
 //! A broker is slow, hung or partly cut off, and stays so. The cluster must serve meanwhile, and name the fault (V2).
 
+use super::cut_off::no_reader_is_stranded;
 use super::replication::{cast, isr};
 use crate::sim::faults::someone;
 use crate::sim::network::{Body, Verdict};
@@ -66,6 +67,7 @@ pub(super) fn leader_disk_hangs(world: &mut World) -> Flow {
     world.slow_syncs(broker, 3_600_000);
     run_under_load(world, partition, RECOVERY_MS, |_| {})?;
     stays_fast(world, partition)?;
+    no_reader_is_stranded(world, partition)?;
     expect_faults(world, cast.follower, &[Fault { broker, cause: Cause::DiskStalled }])?;
     world.kill(broker);
     world.heal_and_converge()
@@ -171,6 +173,7 @@ pub(super) fn one_link_is_cut(world: &mut World) -> Flow {
     }
     run_under_load(world, cast.partition, RECOVERY_MS, |_| {})?;
     stays_fast(world, cast.partition)?;
+    no_reader_is_stranded(world, cast.partition)?;
     expect_faults(world, observer, &[link(cast.leader, peer)])?;
     world.heal_and_converge()
 }
@@ -186,5 +189,19 @@ pub(super) fn one_broker_is_starved(world: &mut World) -> Flow {
         world.run_for(1_000)?;
     }
     expect_faults(world, another(broker), &[Fault { broker, cause: Cause::CpuStarved }])?;
+    world.heal_and_converge()
+}
+
+/// A leader has no file descriptors for new clients. Another broker leads, and it stays in sync.
+pub(super) fn leader_is_at_its_connection_limit(world: &mut World) -> Flow {
+    let cast = cast(world)?;
+    let process = world.nodes.get_mut(&cast.leader).and_then(|node| node.process.as_mut());
+    process.expect("it leads").at_connection_limit = true;
+    run_under_load(world, cast.partition, 3 * RECOVERY_MS, |_| {})?;
+
+    let entry = world.entry(cast.partition);
+    let follows = entry.as_ref().is_some_and(|it| it.leader != Some(cast.leader) && it.isr.len() == 3);
+    world.expect(follows, Invariant::V2, || format!("the partition is {entry:?}"))?;
+    expect_faults(world, cast.controller, &[Fault { broker: cast.leader, cause: Cause::ConnectionLimit }])?;
     world.heal_and_converge()
 }
