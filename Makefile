@@ -148,7 +148,7 @@ chaos: ## Inject faults into clusters of real processes and check the results (D
 CHAOS_WITH_CLIENTS = scripts/kafka-clients.sh faults $(CARGO_TARGET_DIR)/debug/pubsub-chaos --seed $(or $(SEED),1) --report "$(REPORT)"
 
 fault-matrix: ## Check service, clients and health during each partial fault of one broker (SHARD=1/6, CELLS=disk-hung,leader.5, SEED)
-	cargo build --workspace --bins
+	cargo build --workspace --bins --test process
 	@$(CHAOS_WITH_CLIENTS) matrix --shard $(or $(SHARD),1/1) --cells "$(CELLS)"
 
 soak-busy-cpu: ## Publish for ten minutes beside eight busy loops (SOAK=10m)

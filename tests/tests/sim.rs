@@ -122,7 +122,7 @@ fn the_same_seed_gives_byte_identical_traces() {
 
 #[test]
 fn a_failing_schedule_is_shrunk_to_the_faults_that_it_takes() {
-    let rule = [pubsub_core::rules::Weakening::UnprovenLeadership];
+    let rule = [pubsub_core::rules::Weakening::NoSequenceCheck];
     let mix = named("ordinary_3").unwrap();
     let found = search(1, 100, &mix, &rule).unwrap();
     let shrunk = run(found.seed, &mix, &rule).unwrap_err();

@@ -74,7 +74,7 @@ fn partition_beside(world: &mut World, controller: BrokerId, min_isr: u32) -> Fl
     }
 }
 
-/// A broker reaches the whole ISR of a partition, but not the controller, which fences it.
+/// A broker reaches the whole ISR of a partition, but not the controller, which fences it. It learns that from its peer.
 pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
     let cast = cast(world)?;
     let partition = partition_beside(world, cast.controller, 1)?;
@@ -82,6 +82,9 @@ pub(super) fn fenced_broker_reaches_its_replicas(world: &mut World) -> Flow {
 
     world.run_for(DETECTION_MS)?;
     no_reader_is_stranded(world, partition)?;
+    let detached = world.detached(cast.leader);
+    let is_unready = detached.as_ref().is_some_and(|it| it.is_excluded);
+    world.expect(is_unready, Invariant::V2, || format!("the fenced broker stays ready: {detached:?}"))?;
     world.heal_and_converge()
 }
 
