@@ -32,7 +32,7 @@ pub struct Membership {
     pub cluster_id: ClusterId,
     /// The sender's applied image.
     pub at: At,
-    /// The brokers that this image has not fenced.
+    /// The brokers that this image has not fenced, including those that are draining.
     pub alive: BTreeSet<BrokerId>,
     /// Whether the sender has a controller, is registered, and has a working disk.
     pub is_serving: bool,
@@ -60,7 +60,7 @@ impl Local {
         let membership = Membership {
             cluster_id: image.cluster_id,
             at: image.at,
-            alive: image.live_brokers().collect(),
+            alive: image.brokers.keys().copied().filter(|id| image.is_alive(*id)).collect(),
             is_serving: status.controller.is_some() && status.registered && !is_disk_stalled,
         };
 

@@ -46,7 +46,7 @@ pub const MIXES: [Scenario; 9] = [
 ];
 
 /// The named courses of events that break naive designs.
-pub const NAMED: [Scenario; 91] = [
+pub const NAMED: [Scenario; 92] = [
     three("split_brain_classic_bully", election::split_brain_classic_bully),
     three("late_coordinator_message", election::late_coordinator_message),
     three("promise_forgotten_on_crash", election::promise_forgotten_on_crash),
@@ -101,6 +101,7 @@ pub const NAMED: [Scenario; 91] = [
     three("broker_is_cut_off", cut_off::broker_is_cut_off),
     three("fenced_broker_reaches_its_replicas", cut_off::fenced_broker_reaches_its_replicas),
     five("broker_reaches_only_the_controller", cut_off::broker_reaches_only_the_controller),
+    five("draining_broker_stays_in_contact", cut_off::draining_broker_stays_in_contact),
     five("controller_majority_is_lost", cut_off::controller_majority_is_lost),
     three("repair_meets_a_diverged_replica", repair::repair_meets_a_diverged_replica),
     three("corrupt_volume_is_replaced", repair::corrupt_volume_is_replaced),

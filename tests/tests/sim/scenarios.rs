@@ -71,6 +71,7 @@ scenarios! {
     one_broker_is_starved
     leader_is_at_its_connection_limit
     broker_is_cut_off
+    draining_broker_stays_in_contact
     broker_reaches_only_the_controller
     fenced_broker_reaches_its_replicas
     controller_majority_is_lost

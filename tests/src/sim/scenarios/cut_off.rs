@@ -3,6 +3,7 @@
 use super::replication::{cast, isr};
 use crate::sim::faults::someone;
 use crate::sim::world::{Flow, World};
+use pubsub_core::control::Command;
 use pubsub_core::ids::{BrokerId, TopicPartition};
 use pubsub_core::invariants::Invariant;
 
@@ -103,5 +104,19 @@ pub(super) fn controller_majority_is_lost(world: &mut World) -> Flow {
             detached.as_ref().is_some_and(|it| !it.is_excluded) && !turns_away(world, broker, partition);
         world.expect(serves, Invariant::V2, || format!("broker {broker} does not serve: {detached:?}"))?;
     }
+    world.heal_and_converge()
+}
+
+/// A broker that is being drained is a live member, however long that takes.
+pub(super) fn draining_broker_stays_in_contact(world: &mut World) -> Flow {
+    let cast = cast(world)?;
+    world.admin(cast.controller, Command::Drain { broker: cast.leader });
+    world.run_for(DETECTION_MS)?;
+
+    let is_draining = world.image().is_some_and(|image| image.brokers[&cast.leader].draining);
+    let detached = world.detached(cast.leader);
+    world.expect(is_draining && detached.is_none(), Invariant::V2, || {
+        format!("draining: {is_draining}, detached: {detached:?}")
+    })?;
     world.heal_and_converge()
 }
