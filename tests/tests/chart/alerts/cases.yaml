@@ -122,6 +122,8 @@ faults:
     series:
       pubsub_is_controller{BROKER_1}: 0+0x4 1x65
       pubsub_partitions_without_leader{BROKER_1}: 0+0x70
+      pubsub_broker_fault{BROKER_1, broker="1", cause="unreachable"}: 0+0x70
+      pubsub_broker_fault{BROKER_1, broker="1", cause="link_down", peer="3"}: 0+0x70
     minute: 7
     fires: {PubsubSeveralControllers: {}}
   a broker does not respond:
