@@ -129,7 +129,7 @@ export class Stream {
       const parser = new EventParser();
       try {
         const { signal } = this.#abort;
-        for (let chunk = await next(reader, signal); chunk; chunk = await next(reader, signal)) {
+        for (let chunk = await next(reader, signal); chunk; chunk = await this.#nextChunk(reader)) {
           for (const message of parser.feed(chunk)) {
             // A rebalance may take partitions away.
             if (message.event === 'rebalance' || performance.now() - this.#committedAt > COMMIT_EVERY_MS) await this.#commitFinished();
@@ -139,7 +139,6 @@ export class Stream {
             if (signal.aborted) return;
             this.#finish();
           }
-          await this.#commitFinished();
         }
       } finally {
         // It fails only for a connection that is gone already.
@@ -148,6 +147,21 @@ export class Stream {
       // The stream broke off or was closed: another broker is asked next.
       this.#transport.avoid(this.#broker);
     }
+  }
+
+  /**
+   * Commits unless the next chunk has arrived already. With a commit per chunk, a stream would never catch up while commits are slow.
+   * @param {ReadableStreamDefaultReader<Uint8Array>} reader
+   * @returns {Promise<Uint8Array | undefined>}
+   */
+  async #nextChunk(reader) {
+    const chunk = next(reader, this.#abort.signal);
+    if (this.#finished.size > 0) {
+      const arrived = await Promise.race([chunk, pause(0)]);
+      // Closing commits by itself.
+      if (!arrived && !this.#abort.signal.aborted) await this.#commitFinished();
+    }
+    return chunk;
   }
 
   /**
@@ -193,7 +207,6 @@ export class Stream {
 
   /** Commits automatically. If the membership has ended, the next rebalance shows what can still be committed. */
   async #commitFinished() {
-    this.#committedAt = performance.now();
     for (const [partition, offset] of this.#finished) {
       try {
         await this.#commitTo(partition, offset);
@@ -201,6 +214,7 @@ export class Stream {
         if (!refusedWith(error, ['MEMBER_FENCED', 'OFFSET_OUT_OF_RANGE'])) throw error;
       }
     }
+    this.#committedAt = performance.now();
   }
 
   /**
