@@ -45,6 +45,10 @@ pub(in crate::group) struct Member {
     is_unaware: bool,
     #[serde(skip)]
     expires: Mono,
+    /// Whether it has sent this coordinator nothing but commits. Those do not renew its session, because a client that has given
+    /// up its membership still retries them.
+    #[serde(skip)]
+    awaits_heartbeat: bool,
     /// The size of its record.
     #[serde(skip)]
     bytes: usize,
@@ -102,7 +106,11 @@ impl Group {
 
     /// Gives every member a fresh session, and repeats a rebalance that the previous coordinator had not finished.
     pub(in crate::group) fn begin(&mut self, now: Mono) {
-        self.members.values_mut().for_each(|member| member.expires = now + member.session_ms);
+        for member in self.members.values_mut() {
+            member.expires = now + member.session_ms;
+            member.awaits_heartbeat = true;
+        }
+
         if self.header.state != State::Stable {
             self.enter(now, State::Preparing);
         }
@@ -148,6 +156,7 @@ impl Group {
             has_joined,
             is_unaware,
             expires,
+            awaits_heartbeat: false,
             bytes: 0,
         };
         let member = member.measured()?;
@@ -241,27 +250,25 @@ impl Group {
     pub(in crate::group) fn heartbeat(
         &mut self,
         now: Mono,
-        member: (&ConsumerId, i32),
+        (id, generation): (&ConsumerId, i32),
     ) -> Result<(), GroupError> {
-        self.check(now, member, State::Preparing)
+        self.renew(now, id)?;
+        self.check(generation, State::Preparing)
     }
 
     /// Members commit before they join again, but not between their join and their new share.
     pub(in crate::group) fn may_commit(
         &mut self,
         now: Mono,
-        member: (&ConsumerId, i32),
+        (id, generation): (&ConsumerId, i32),
     ) -> Result<(), GroupError> {
-        self.check(now, member, State::Completing)
+        if !self.member(id)?.awaits_heartbeat {
+            self.renew(now, id)?;
+        }
+        self.check(generation, State::Completing)
     }
 
-    fn check(
-        &mut self,
-        now: Mono,
-        (id, generation): (&ConsumerId, i32),
-        busy: State,
-    ) -> Result<(), GroupError> {
-        self.renew(now, id)?;
+    fn check(&self, generation: i32, busy: State) -> Result<(), GroupError> {
         if generation != self.header.generation {
             return Err(GroupError::Fenced);
         }
@@ -276,12 +283,18 @@ impl Group {
         Ok(())
     }
 
-    fn renew(&mut self, now: Mono, id: &ConsumerId) -> Result<&mut Member, GroupError> {
+    fn member(&mut self, id: &ConsumerId) -> Result<&mut Member, GroupError> {
         let member = self.members.get_mut(&split(id).0).ok_or(GroupError::UnknownMember)?;
         if member.profile.id != *id {
             return Err(GroupError::TakenOver);
         }
+        Ok(member)
+    }
+
+    fn renew(&mut self, now: Mono, id: &ConsumerId) -> Result<&mut Member, GroupError> {
+        let member = self.member(id)?;
         member.expires = now + member.session_ms;
+        member.awaits_heartbeat = false;
         Ok(member)
     }
 

@@ -116,6 +116,23 @@ fn a_rebalance_does_not_wait_longer_than_its_timeout_for_a_join_or_for_the_assig
 }
 
 #[test]
+fn after_a_change_of_coordinator_commits_renew_a_session_only_after_a_heartbeat() {
+    let (abandoned, active) = (id("a"), id("b"));
+    let partition = (topic(1), 0);
+    let (mut world, generation) = World::of_two(&abandoned, &active);
+    world.fail_over();
+    assert_eq!(world.heartbeat(&active, generation), Ok(()));
+
+    world.now += SESSION_MS - 1;
+    assert_eq!(world.commit(Some(&abandoned), generation, partition), Ok(()));
+    assert_eq!(world.commit(Some(&active), generation, partition), Ok(()));
+    world.now += 1;
+
+    assert_eq!(world.heartbeat(&abandoned, generation), Err(GroupError::UnknownMember));
+    assert_eq!(world.heartbeat(&active, generation), Err(GroupError::Rebalancing));
+}
+
+#[test]
 fn a_static_member_is_replaced_without_a_rebalance_and_its_old_process_is_fenced() {
     let process = |number| new_member_id("", Some("pod"), Uuid::from_u128(number)).unwrap();
     let (old, new, other) = (process(1), process(2), id("other"));
