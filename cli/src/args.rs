@@ -40,6 +40,7 @@ Examples:
   pubsub local                                   three brokers, data in ./pubsub-data
   pubsub local --brokers 5 --data /tmp/five
   pubsub local --port-base 18080 --election-port-base 15000 --discovery-port 19090
+  pubsub local --free-ports -o json              for tests: prints the addresses when ready
   pubsub local --no-restart                      a broker that you kill stays down
 
 Each broker is a separate process, so you can kill one and watch the other brokers take over. Ctrl-C stops the

@@ -4,7 +4,8 @@ mod plan;
 mod supervise;
 
 use crate::exit::Failure;
-use crate::signals::{say, stop_signal};
+use crate::output::{Output, OutputArgs};
+use crate::signals::{say, stdin_closed, stop_signal};
 use clap::Args;
 use plan::{BROKERS_MAX, BusyPort, ChildPlan, KAFKA_OPTION, LocalPlan};
 use pubsub_client::Client;
@@ -12,9 +13,12 @@ use pubsub_client::credentials::Credentials;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::transport::{Request, Transport, TransportConfig};
 use pubsub_core::wire::admin::CreateTopicRequest;
+use rand::seq::SliceRandom;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,6 +38,12 @@ const LOG_TAIL_BYTES: usize = 64 << 10;
 const EVENTS_MAX: usize = 64;
 /// Kafka's own port is 9092.
 const KAFKA_PORT_BASE: u16 = 9091;
+/// The ports that `--free-ports` chooses from. Systems give outgoing connections higher ones, so none of those can take the port
+/// of a broker that restarts.
+const FREE_PORTS: Range<u16> = 20_000..32_000;
+/// The distance between the port bases of a cluster on free ports.
+const PORT_BASE_STEP: u16 = 10;
+const _: () = assert!(BROKERS_MAX < PORT_BASE_STEP as u32);
 /// Random bytes of a cluster secret.
 const SECRET_BYTES: usize = 32;
 
@@ -59,6 +69,9 @@ pub(crate) struct LocalArgs {
     /// Port of the discovery service
     #[arg(long, value_name = "PORT", default_value_t = 9090)]
     discovery_port: u16,
+    /// Choose ports that are not in use, so that several clusters can run side by side
+    #[arg(long, conflicts_with_all = ["port_base", "election_port_base", "kafka_port_base", "discovery_port"])]
+    free_ports: bool,
     /// Create this topic once all brokers are ready, unless the topic already exists; pass "" to create no topic
     #[arg(long, value_name = "NAME", default_value = "demo-topic")]
     topic: String,
@@ -68,6 +81,11 @@ pub(crate) struct LocalArgs {
     /// Give up if the brokers are not ready after this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     ready_timeout: u64,
+    /// Stop the cluster when standard input is closed, so that it does not outlive the program that started it
+    #[arg(long)]
+    stop_on_stdin_eof: bool,
+    #[command(flatten)]
+    output: OutputArgs,
 }
 
 struct Cluster {
@@ -80,7 +98,7 @@ struct Cluster {
 
 /// Runs a cluster until Ctrl-C or SIGTERM.
 pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
-    let (plan, _kafka_claim) = prepare(&args)?;
+    let (plan, _port_claim) = prepare(&args)?;
     let secret = secret(&plan.secret_file())?;
     let executable = std::env::current_exe()
         .map_err(|error| Failure::local(format!("can't find this program's executable: {error}")))?;
@@ -97,7 +115,8 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     // The clones in the children are the only ones left, so that the channel ends with the last child.
     drop(supervision);
     let outcome = tokio::select! {
-        outcome = cluster.serve(Duration::from_secs(args.ready_timeout), &args.topic) => outcome,
+        outcome = cluster.serve(&args) => outcome,
+        () = stdin_closed(), if args.stop_on_stdin_eof => Ok(()),
         signal = stop_signal() => {
             say(&format!("\n{signal}: stopping the cluster"));
             Ok(())
@@ -107,7 +126,7 @@ pub(crate) async fn run(args: LocalArgs) -> Result<(), Failure> {
     outcome
 }
 
-/// Returns what to run, and the claim on Kafka's usual ports that is to be held meanwhile.
+/// Returns what to run, and a claim on its ports that must be held while it runs.
 fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> {
     // Children run in the same directory, but the paths that are printed should work anywhere.
     let data = std::path::absolute(&args.data)
@@ -121,6 +140,7 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
         kafka_port_base: args.kafka_port_base,
         discovery_port: args.discovery_port,
     };
+    let free_claim = args.free_ports.then(|| claim_free_ports(&mut plan)).transpose()?;
     let busy = plan.busy_ports().map_err(Failure::usage)?;
     if !busy.is_empty() {
         return Err(busy_failure(&busy));
@@ -130,8 +150,8 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
             .hint("choose another directory with --data DIR")
     })?;
     plan.founders = founders(&plan)?;
-    let kafka_claim = match plan.kafka_port_base {
-        Some(_) => None,
+    let claim = match plan.kafka_port_base {
+        Some(_) => free_claim,
         None => claim_kafka_ports(&mut plan),
     };
     if plan.kafka_port_base.is_none() {
@@ -140,21 +160,43 @@ fn prepare(args: &LocalArgs) -> Result<(LocalPlan, Option<UdpSocket>), Failure> 
             use {KAFKA_OPTION}"
         ));
     }
-    Ok((plan, kafka_claim))
+    Ok((plan, claim))
 }
 
-/// Adds Kafka's usual ports to the plan, unless something else has them.
-///
-/// They look free also while another cluster's brokers are starting or dead. So the UDP port of the same number serves as a lock
-/// among clusters: one process can have it, and loses it however it ends.
+/// Adds Kafka's usual ports to the plan, unless they are in use.
 fn claim_kafka_ports(plan: &mut LocalPlan) -> Option<UdpSocket> {
-    let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, KAFKA_PORT_BASE + 1)).ok()?;
-    let spoken = LocalPlan { kafka_port_base: Some(KAFKA_PORT_BASE), ..plan.clone() };
-    if !spoken.busy_ports().ok()?.is_empty() {
-        return None;
-    }
-    *plan = spoken;
+    let with_kafka = LocalPlan { kafka_port_base: Some(KAFKA_PORT_BASE), ..plan.clone() };
+    let claim = claim_ports(&with_kafka, KAFKA_PORT_BASE + 1)?;
+
+    *plan = with_kafka;
     Some(claim)
+}
+
+/// Moves all of the plan's ports to a random block that is not in use.
+fn claim_free_ports(plan: &mut LocalPlan) -> Result<UdpSocket, Failure> {
+    let mut blocks: Vec<u16> = FREE_PORTS.step_by(usize::from(3 * PORT_BASE_STEP)).collect();
+    blocks.shuffle(&mut rand::rng());
+
+    for first in blocks {
+        plan.discovery_port = first;
+        plan.port_base = first;
+        plan.election_port_base = first + PORT_BASE_STEP;
+        plan.kafka_port_base = Some(first + 2 * PORT_BASE_STEP);
+
+        if let Some(claim) = claim_ports(plan, first) {
+            return Ok(claim);
+        }
+    }
+    Err(Failure::local(format!("no ports are free from {} to {}", FREE_PORTS.start, FREE_PORTS.end - 1)))
+}
+
+/// Returns a lock on the plan's ports if they are all free.
+///
+/// Ports also look free while another cluster's brokers are starting or dead. So a UDP port serves as a lock among clusters:
+/// only one process can bind it, and the system releases it however that process exits.
+fn claim_ports(plan: &LocalPlan, lock_port: u16) -> Option<UdpSocket> {
+    let claim = UdpSocket::bind((Ipv4Addr::LOCALHOST, lock_port)).ok()?;
+    plan.busy_ports().ok()?.is_empty().then_some(claim)
 }
 
 fn busy_failure(busy: &[BusyPort]) -> Failure {
@@ -236,12 +278,19 @@ fn secret(file: &Path) -> Result<String, Failure> {
 
 impl Cluster {
     /// Waits for readiness, prints what to try, and tells what happens to the children; ends only with a failure.
-    async fn serve(&mut self, ready_timeout: Duration, topic: &str) -> Result<(), Failure> {
-        self.wait_ready(ready_timeout).await?;
+    async fn serve(&mut self, args: &LocalArgs) -> Result<(), Failure> {
+        let topic = args.topic.as_str();
+        self.wait_ready(Duration::from_secs(args.ready_timeout)).await?;
         if !topic.is_empty() {
             self.create_topic(topic).await?;
         }
-        self.print_ready(if topic.is_empty() { "demo-topic" } else { topic });
+
+        match args.output.output {
+            Output::Table => self.print_ready(if topic.is_empty() { "demo-topic" } else { topic }),
+            // One line, because the program that reads it can't wait for the end of the output.
+            Output::Json => crate::output::line(&self.addresses().to_string()),
+        }
+
         while let Some(event) = self.events.recv().await {
             self.note(&event);
             match event {
@@ -313,6 +362,16 @@ impl Cluster {
         client.admin().create_topic(&wanted).await.map(drop).map_err(|error| failed(error.to_string()))
     }
 
+    fn addresses(&self) -> Value {
+        let describe = |id: u32| {
+            let ChildPlan { name, url, .. } = self.plan.broker(id);
+            json!({"id": id, "url": url, "kafka": self.plan.kafka_address(id), "pid": self.pids.get(&name)})
+        };
+        let brokers: Vec<Value> = (1..=self.plan.brokers).map(describe).collect();
+
+        json!({"brokers": brokers, "discovery": self.plan.discovery().url, "data": self.plan.data.to_string_lossy()})
+    }
+
     fn print_ready(&self, topic: &str) {
         let mut table = crate::output::table(&["process", "pid", "address"]);
         let mut children = vec![self.plan.discovery()];
@@ -328,7 +387,7 @@ impl Cluster {
             true => format!("\n  export PUBSUB_TOKEN=$({program} token --data {})", self.plan.data.display()),
             false => String::new(),
         };
-        let kafka = self.plan.kafka_address();
+        let kafka = self.plan.kafka_address(1);
         let kafka = kafka.map(|address| format!("\nKafka clients connect to {address}.")).unwrap_or_default();
         let header = if closed { " -H \"Authorization: Bearer $PUBSUB_TOKEN\"" } else { "" };
         crate::output::line(&format!(

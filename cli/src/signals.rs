@@ -20,6 +20,12 @@ pub(crate) async fn stop_signal() -> &'static str {
     }
 }
 
+/// Waits until standard input is closed. A parent process closes it however it exits.
+pub(crate) async fn stdin_closed() {
+    // An input that can't be read counts as closed.
+    let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await;
+}
+
 /// Returns whether this process ignores SIGHUP; without `/proc` that is not known, and taken for no.
 fn ignores_hang_up() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -4,8 +4,10 @@
 use base64::Engine;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Lines, Write};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use tempfile::TempDir;
@@ -111,6 +113,41 @@ fn clusters_that_start_together_all_run_and_no_two_name_the_same_port_for_kafka(
     let offers: Vec<&String> = said.filter(|line| line.contains("Kafka")).collect();
     // None, if another program has the port.
     assert!(offers.len() <= 1, "{offers:?}");
+}
+
+#[test]
+fn clusters_on_free_ports_print_their_addresses_and_stop_when_their_input_closes() {
+    let start = || {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
+        command.args(["local", "--free-ports", "--stop-on-stdin-eof", "-o", "json", "--brokers", "2", "--data"]);
+        command.arg(dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
+        (command.spawn().unwrap(), dir)
+    };
+    let mut clusters = [start(), start()];
+
+    let mut addresses = BTreeSet::new();
+    for (process, _) in &mut clusters {
+        let mut line = String::new();
+        BufReader::new(process.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        let cluster: Value = serde_json::from_str(&line).unwrap();
+
+        for broker in cluster["brokers"].as_array().unwrap() {
+            assert!(broker["pid"].is_u64(), "{broker}");
+            for address in [&broker["url"], &broker["kafka"]] {
+                let address = address.as_str().unwrap().trim_start_matches("http://");
+                TcpStream::connect(address).unwrap();
+                addresses.insert(address.to_owned());
+            }
+        }
+    }
+    assert_eq!(addresses.len(), 8);
+
+    for (process, _) in &mut clusters {
+        drop(process.stdin.take());
+        assert!(process.wait().unwrap().success());
+    }
+    assert!(addresses.iter().all(|address| TcpStream::connect(address).is_err()));
 }
 
 #[test]

@@ -150,9 +150,9 @@ impl LocalPlan {
         }
     }
 
-    /// Returns where Kafka's clients begin, if they can.
-    pub(crate) fn kafka_address(&self) -> Option<String> {
-        self.kafka_port_base.map(|base| format!("127.0.0.1:{}", u32::from(base) + 1))
+    /// Returns a broker's address for Kafka clients, if it has one.
+    pub(crate) fn kafka_address(&self, id: u32) -> Option<String> {
+        self.kafka_port_base.map(|base| format!("127.0.0.1:{}", u32::from(base) + id))
     }
 
     /// Returns the process of one broker.
@@ -228,7 +228,7 @@ mod tests {
         let spoken = LocalPlan { kafka_port_base: Some(9091), ..plan() };
         assert!(spoken.broker(1).env.contains(&("PUBSUB_KAFKA_PORT", "9092".to_owned())));
         assert!(spoken.broker(2).env.contains(&(AUTO_CREATE, "true".to_owned())));
-        assert_eq!(spoken.kafka_address().unwrap(), "127.0.0.1:9092");
+        assert_eq!(spoken.kafka_address(1).unwrap(), "127.0.0.1:9092");
         let broker = plan().broker(2);
         assert_eq!(broker.url, "http://127.0.0.1:8082");
         assert!(broker.env.contains(&("ELECTION_PORT", "5002".to_owned())));
