@@ -12,7 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 /// The broker uses no more descriptors than this, even if the system sets no limit.
-const DESCRIPTORS_MAX: u64 = 1 << 20;
+/// macOS reports no hard limit, but may refuse a soft limit above its `OPEN_MAX`.
+const DESCRIPTORS_MAX: u64 = if cfg!(target_os = "macos") { 10_240 } else { 1 << 20 };
 /// Bounds of the descriptors that clients cannot use.
 const RESERVED_MIN: usize = 512;
 const RESERVED_MAX: usize = 8_192;

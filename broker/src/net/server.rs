@@ -12,7 +12,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use pubsub_client::peer_tls::TLS_FIRST_BYTE;
-use pubsub_core::limits::STALLED_MS_MAX;
 use pubsub_core::wire::error::{ErrorCode, PROBLEM_JSON, Problem};
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -143,10 +142,8 @@ pub(crate) async fn accept(
 
                 // Small answers must not wait for more bytes; a socket that refuses the option is only slower.
                 let _ = stream.set_nodelay(true);
-                // Whoever takes nothing of an answer must not hold its place for ever; where the option is refused, it may.
-                let _ = rustix::net::sockopt::set_tcp_user_timeout(&stream, STALLED_MS_MAX);
                 #[cfg(target_os = "linux")]
-                let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+                limit_stalled_client(&stream);
                 return Some((stream, from, admitted));
             }
             Err(error) => {
@@ -156,6 +153,14 @@ pub(crate) async fn accept(
             }
         }
     }
+}
+
+/// Limits for how long a client that reads nothing keeps its connection, and how much kernel memory it holds meanwhile.
+#[cfg(target_os = "linux")]
+fn limit_stalled_client(stream: &TcpStream) {
+    // A socket that refuses these options still works.
+    let _ = rustix::net::sockopt::set_tcp_user_timeout(stream, pubsub_core::limits::STALLED_MS_MAX);
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
 }
 
 /// Waits until the other end begins, and encrypts the connection if that is how it begins. Returns nothing if it says nothing

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long sent bytes may stay unconfirmed by the other machine.
+#[cfg(target_os = "linux")]
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(5);
 
 /// Why a peer did not answer.
@@ -74,6 +75,7 @@ impl PeerClient {
         let mut connector = HttpConnector::new_with_resolver(resolver);
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(Duration::from_millis(1_000)));
+        #[cfg(target_os = "linux")]
         connector.set_tcp_user_timeout(Some(UNCONFIRMED_MAX));
         connector.enforce_http(false);
         let connector = HttpsConnectorBuilder::new()

@@ -246,6 +246,7 @@ pub(super) fn create_segment(path: &Path, id: i64, storage_id: StorageId) -> rus
     let flags =
         OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(path, flags)?;
+    enable_full_syncs(&connection)?;
     connection.execute_batch(&format!(
         "PRAGMA page_size={SEGMENT_PAGE_BYTES}; PRAGMA journal_mode=MEMORY; PRAGMA synchronous=OFF; BEGIN;
          PRAGMA application_id={SEGMENT_APPLICATION_ID}; PRAGMA user_version={SEGMENT_VERSION}; {SEGMENT_1} {}",
@@ -278,6 +279,7 @@ pub(super) fn open_segment(path: &Path, id: i64, storage_id: StorageId) -> rusql
     connection.execute_batch(
         "PRAGMA busy_timeout=5000; PRAGMA synchronous=EXTRA; PRAGMA cache_size=-128; PRAGMA mmap_size=0; PRAGMA temp_store=MEMORY;",
     )?;
+    enable_full_syncs(&connection)?;
     let number = if id == MIGRATED { "?2" } else { "segment" };
     let is_ours = format!("SELECT EXISTS(SELECT 1 FROM volume WHERE storage_id = ?1 AND {number} = ?2)");
     if !connection.query_row(&is_ours, (storage_id.0.as_bytes(), id), |row| row.get(0))? {
@@ -317,6 +319,7 @@ fn check_identity(connection: &Connection, path: &Path, kind: &FileKind) -> Resu
 }
 
 fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
+    enable_full_syncs(connection)?;
     connection.execute_batch("PRAGMA page_size=8192; PRAGMA auto_vacuum=NONE; PRAGMA temp_store=MEMORY;")?;
     // Unlike `query_row`, this steps to the end, where the change is committed and a failed sync is reported.
     let mode: String = connection.query_one("PRAGMA journal_mode=WAL", [], |row| row.get(0))?;
@@ -331,6 +334,11 @@ fn configure_writer(connection: &Connection) -> rusqlite::Result<()> {
          PRAGMA cache_size=-20480; PRAGMA busy_timeout=5000;",
     )?;
     prepare_once(connection)
+}
+
+/// Makes a sync flush the drive's cache on macOS, where `fsync` alone does not. Other systems ignore the setting.
+fn enable_full_syncs(connection: &Connection) -> rusqlite::Result<()> {
+    connection.execute_batch("PRAGMA fullfsync=ON")
 }
 
 /// Keeps statements. Without the guarantee SQLite would plan each of them anew whenever it is given other numbers.

@@ -133,7 +133,8 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
         sync_directory(&Path::new(".").join(parent)).map_err(io("sync", parent))?;
     }
     let look = |errno: rustix::io::Errno| io("look at", &paths.dir)(errno.into());
-    let magic = i128::from(rustix::fs::statfs(&paths.dir).map_err(look)?.f_type);
+    let file_system = rustix::fs::statfs(&paths.dir).map_err(look)?;
+    let magic = i128::from(file_system.f_type);
     let kind = if magic & 0xffff_ffff == FUSE {
         let device = rustix::fs::stat(&paths.dir).map_err(look)?.st_dev;
         // Where the mounts are not told, such a file system is taken like a local one.
@@ -142,6 +143,8 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
     } else {
         network_file_system(magic)
     };
+    #[cfg(target_os = "macos")]
+    let kind = kind.or(macos_network_file_system(&file_system));
     if let Some(kind) = kind {
         return Err(OpenError::NetworkFileSystem { path: paths.dir.clone(), kind });
     }
@@ -176,6 +179,14 @@ fn network_file_system(magic: i128) -> Option<&'static str> {
         0x7375_7245 => Some("coda"),
         _ => None,
     }
+}
+
+/// Returns the name of a network file system on macOS, which identifies file systems by name and not by number.
+#[cfg(target_os = "macos")]
+fn macos_network_file_system(file_system: &rustix::fs::StatFs) -> Option<&'static str> {
+    let padded = file_system.f_fstypename.map(i8::cast_unsigned);
+    let name = padded.split(|byte| *byte == 0).next()?;
+    ["nfs", "smbfs", "afpfs", "webdav"].into_iter().find(|known| known.as_bytes() == name)
 }
 
 /// Returns the name of a FUSE file system whose files lie on another machine, as far as its mount tells. `device` is what

@@ -33,7 +33,7 @@ const TABLES: &Tables = &[
 ];
 const SETTINGS: &str = "
 PRAGMA busy_timeout=1000; PRAGMA synchronous=NORMAL; PRAGMA cache_size=-2048; PRAGMA mmap_size=0;
-PRAGMA temp_store=MEMORY; PRAGMA journal_size_limit=8388608;
+PRAGMA temp_store=MEMORY; PRAGMA journal_size_limit=8388608; PRAGMA fullfsync=ON;
 ";
 
 /// Stands for a key. At this length, collisions do not happen.
