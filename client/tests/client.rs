@@ -1,5 +1,5 @@
 //! The client against brokers that are small HTTP servers on loopback.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode};

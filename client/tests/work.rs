@@ -1,5 +1,5 @@
 //! Workers against a queue that is a small HTTP server on loopback.
-#![allow(clippy::unwrap_used, missing_docs)]
+#![allow(clippy::unwrap_used)]
 
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -15,6 +15,7 @@ pub mod control;
 pub mod dedup;
 pub mod group;
 pub mod health;
+#[warn(missing_docs)]
 pub mod ids;
 pub mod invariants;
 pub mod isolation;
@@ -31,6 +32,7 @@ pub mod repair;
 pub mod rules;
 pub mod tenancy;
 pub mod trace;
+#[warn(missing_docs)]
 pub mod wire;
 
 /// Milliseconds of a local monotonic clock, counted from an arbitrary start. Never wall-clock time.

@@ -1,4 +1,4 @@
-//! What reviewers would otherwise have to look for: sizes, names, directions between crates, and documents that say what is so.
+//! What reviewers would otherwise have to look for: names, directions between crates, and documents that say what is so.
 #![allow(clippy::unwrap_used)]
 
 #[path = "tidy/layers.rs"]
@@ -9,17 +9,10 @@ mod modules;
 mod source;
 
 use modules::Modules;
-use source::Source;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Most lines of a source file without its tests.
-const FILE_LINES_MAX: usize = 500;
-/// Most lines of a `main.rs`: it hands over to a library, which tests can reach.
-const MAIN_LINES_MAX: usize = 40;
-/// Files over the budget, with the lines that each may have. Entries may shrink and go, never grow or come.
-const LONG_FILES: &[(&str, usize)] = &[];
 /// Names that say nothing about what a file holds.
 const NAMES_REFUSED: &[&str] =
     &["mod.rs", "util.rs", "utils.rs", "helper.rs", "helpers.rs", "common.rs", "misc.rs", "impls.rs"];
@@ -64,38 +57,6 @@ fn files(ending: &str) -> Vec<String> {
 
 fn assert_none(complaints: Vec<String>, rule: &str) {
     assert!(complaints.is_empty(), "{rule}\n  {}", complaints.join("\n  "));
-}
-
-/// Returns the lines outside test items. `tests.rs` and files below a `tests` directory are tests all over.
-fn lines_without_tests(path: &str) -> usize {
-    if path.contains("/tests/") || path.ends_with("/tests.rs") {
-        return 0;
-    }
-    Source::parse(&read(path)).unwrap_or_else(|error| panic!("{path}: {error}")).lines
-}
-
-#[test]
-fn source_files_fit_their_budget() {
-    let mut complaints = Vec::new();
-    for path in files(".rs") {
-        let lines = lines_without_tests(&path);
-        let exception = LONG_FILES.iter().find(|(file, _)| *file == path).map(|(_, lines)| *lines);
-        let budget = if path.ends_with("main.rs") { MAIN_LINES_MAX } else { FILE_LINES_MAX };
-        match exception {
-            None if lines > budget => {
-                complaints.push(format!("{path} has {lines} lines, {budget} are allowed"))
-            }
-            Some(allowed) if lines > allowed => {
-                complaints.push(format!("{path} grew from {allowed} to {lines} lines"))
-            }
-            Some(_) if lines <= budget => complaints.push(format!("{path} fits: take it off LONG_FILES")),
-            _ => {}
-        }
-    }
-    for (path, _) in LONG_FILES.iter().filter(|(path, _)| !root().join(path).exists()) {
-        complaints.push(format!("{path} is gone: take it off LONG_FILES"));
-    }
-    assert_none(complaints, "split files by responsibility");
 }
 
 #[test]

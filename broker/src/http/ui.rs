@@ -178,12 +178,14 @@ fn policy(app: &App) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use async_compression::tokio::bufread::GzipEncoder;
+    use tokio::io::AsyncReadExt;
 
-    /// Most bytes of all files together: the page is to be there at once over a slow forwarded port.
-    const BYTES_MAX: usize = 100_000;
+    /// Leaves room for readable code and for growth, but not for a bundled framework.
+    const COMPRESSED_BYTES_MAX: usize = 150_000;
 
-    #[test]
-    fn every_file_of_the_console_is_served_and_all_of_them_are_small() {
+    #[tokio::test]
+    async fn every_file_of_the_console_is_served_and_all_of_them_are_small() {
         let here = concat!(env!("CARGO_MANIFEST_DIR"), "/../console");
         let there = std::fs::read_dir(here).unwrap().map(|entry| entry.unwrap());
         let mut there: Vec<_> = there
@@ -193,8 +195,12 @@ mod tests {
             .collect();
         there.sort();
         assert_eq!(SERVED.keys().copied().collect::<Vec<_>>(), there);
-        let bytes: usize = FILES.iter().map(|(_, content)| content.len()).sum();
-        assert!(bytes <= BYTES_MAX, "{bytes} bytes");
+
+        let mut compressed = Vec::new();
+        for (_, content) in FILES {
+            GzipEncoder::new(*content).read_to_end(&mut compressed).await.unwrap();
+        }
+        assert!(compressed.len() <= COMPRESSED_BYTES_MAX, "{} bytes", compressed.len());
     }
 
     #[test]

@@ -11,7 +11,6 @@ const TOPICS: u8 = 3;
 
 /// What every broker believes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub struct State {
     pub cut: bool,
     pub was_cut: bool,
@@ -26,7 +25,6 @@ pub struct State {
 
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Step {
     Cut,
     Heal,

@@ -12,7 +12,6 @@ mod state;
 
 /// The rule that a variant weakens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Rule {
     /// Nothing is weakened.
     Correct,
@@ -42,7 +41,6 @@ pub enum Rule {
 
 /// A rule set with its bounds.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
 pub struct Election {
     pub rule: Rule,
     /// Broker id of each volume.

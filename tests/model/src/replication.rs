@@ -14,7 +14,6 @@ mod state;
 
 /// The rule that a variant weakens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Rule {
     /// Nothing is weakened.
     Correct,
@@ -35,7 +34,6 @@ pub enum Rule {
 
 /// A rule set with its bounds.
 #[derive(Clone, Debug)]
-#[allow(missing_docs)]
 pub struct Replication {
     pub rule: Rule,
     pub records: usize,

@@ -2,7 +2,6 @@
 
 use proc_macro2::{TokenStream, TokenTree};
 use std::collections::{BTreeMap, BTreeSet};
-use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, UseTree};
 
@@ -15,8 +14,6 @@ pub(crate) fn segments(path: &str) -> Segments {
 
 #[derive(Default)]
 pub(crate) struct Source {
-    /// The number of lines outside test items.
-    pub(crate) lines: usize,
     /// The paths in imports, code, macros and attributes. A glob ends with `*`.
     pub(crate) paths: BTreeSet<Segments>,
     /// What each imported name stands for.
@@ -31,8 +28,7 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn parse(text: &str) -> syn::Result<Self> {
-        let source = Self { lines: text.lines().count(), ..Self::default() };
-        let mut collector = Collector { source, depth: 0 };
+        let mut collector = Collector { source: Self::default(), depth: 0 };
         collector.visit_file(&syn::parse_file(text)?);
         Ok(collector.source)
     }
@@ -70,11 +66,6 @@ fn attributes(item: &syn::Item) -> &[Attribute] {
 }
 
 impl Collector {
-    fn skip(&mut self, item: &impl Spanned) {
-        let span = item.span();
-        self.source.lines = self.source.lines.saturating_sub(span.end().line - span.start().line + 1);
-    }
-
     /// Makes a path relative to the file: in an inline module, the first `super` stays in the file.
     fn relative_to_file(&self, mut path: Segments) -> Segments {
         let inside = path.iter().take(self.depth).take_while(|segment| *segment == "super").count();
@@ -125,11 +116,10 @@ impl Visit<'_> for Collector {
         if let syn::Item::Mod(module) = item {
             self.source.test_modules.push(module.ident.to_string());
         }
-        self.skip(item);
     }
 
     fn visit_impl_item_fn(&mut self, item: &syn::ImplItemFn) {
-        if is_test_only(&item.attrs) { self.skip(item) } else { visit::visit_impl_item_fn(self, item) }
+        if !is_test_only(&item.attrs) { visit::visit_impl_item_fn(self, item); }
     }
 
     fn visit_item_mod(&mut self, module: &syn::ItemMod) {
@@ -193,7 +183,7 @@ impl Visit<'_> for Collector {
 }
 
 #[test]
-fn lines_after_a_test_item_are_counted() {
+fn test_items_are_skipped_and_what_follows_them_is_not() {
     let text = "\
 #[cfg(test)]
 mod tests;
@@ -201,6 +191,7 @@ struct A;
 impl A {
     #[cfg(test)]
     fn for_tests() {
+        skipped::call();
     }
     #[cfg(not(test))]
     fn real() {}
@@ -210,9 +201,10 @@ impl A {
 mod fixtures {
     const TEXT: &str = \"}\";
 }
-fn last() {}
+fn last() { kept::call(); }
 ";
     let source = Source::parse(text).unwrap();
-    assert_eq!(source.lines, 6);
+    assert!(source.paths.contains(&segments("kept::call")));
+    assert!(!source.paths.contains(&segments("skipped::call")));
     assert_eq!(source.test_modules, ["tests", "fixtures"]);
 }

@@ -60,7 +60,6 @@ pub struct Voter {
 
 /// A message; see `core/src/wire/internal.rs`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum Message {
     Claim {
         epoch: u8,
@@ -89,7 +88,6 @@ pub enum Message {
 
 /// All volumes and all messages ever sent.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub struct State {
     pub voters: Vec<Voter>,
     pub sent: BTreeSet<Message>,
@@ -102,7 +100,6 @@ pub struct State {
 
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Step {
     Claim(Volume),
     Crash(Volume),

@@ -12,7 +12,6 @@ pub type Set = u8;
 
 /// The partition's entry in the image, and which process of each broker is registered.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub struct Entry {
     pub leader: Option<u8>,
     pub leader_epoch: u8,
@@ -23,7 +22,6 @@ pub struct Entry {
 
 /// One term of leading.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub struct Leading {
     pub isr: Set,
     pub part_epoch: u8,
@@ -37,7 +35,6 @@ pub struct Leading {
 
 /// One replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub struct Replica {
     pub log: Vec<Record>,
     /// Lost in a crash.
@@ -52,7 +49,6 @@ pub struct Replica {
 
 /// A message between brokers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum Message {
     Replicate { leader_epoch: u8, from: u8, log: Vec<Record>, high_watermark: u8, to: [u8; REPLICAS] },
     Matched { leader_epoch: u8, from: u8, to: u8, end: u8, process: u8 },
@@ -61,7 +57,6 @@ pub enum Message {
 
 /// Everything at one moment.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[allow(missing_docs)]
 pub struct State {
     pub entry: Entry,
     pub replicas: Vec<Replica>,
@@ -78,7 +73,6 @@ pub struct State {
 
 /// One step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
 pub enum Step {
     Learn(u8),
     Publish(u8),
