@@ -298,7 +298,9 @@ fn spawn_background(
         broker.reaches(pubsub_core::group::coordinator::EXPIRY_LEVEL);
     }
     running.spawn("OIDC keys", |cancel| service.access().clone().refresh_keys(cancel));
-    running.spawn("dead letters", |cancel| tasks::dead_letter::run(service.clone(), jobs.graves, cancel));
+    running.spawn("dead letters", |cancel| {
+        tasks::dead_letter::run(service.clone(), jobs.dead_letter_jobs, cancel)
+    });
     running.spawn("transactions", |cancel| tasks::transactions::run(service.clone(), jobs.decided, cancel));
     running.spawn("delayed records", |cancel| tasks::delay::run(service.clone(), cancel));
     running.spawn("topic names", |cancel| tasks::disk::name_topics(broker.clone(), cancel));

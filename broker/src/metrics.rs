@@ -81,10 +81,10 @@ pub(crate) struct Metrics {
     pub(crate) batches_mended: Counter,
     pub(crate) dedup_keys: Gauge,
     pub(crate) dedup_evicted_keys: Counter,
-    pub(crate) later_waiting: Gauge,
-    pub(crate) later_published: Counter,
-    pub(crate) later_dropped: Counter,
-    pub(crate) later_cancelled: Counter,
+    pub(crate) delayed_waiting: Gauge,
+    pub(crate) delayed_published: Counter,
+    pub(crate) delayed_dropped: Counter,
+    pub(crate) delayed_cancelled: Counter,
     publish_seconds: Latency,
     alarms: Family<InvariantLabel, Counter>,
     pub(crate) health: health::HealthMetrics,
@@ -154,11 +154,11 @@ impl Metrics {
         metrics.register_memory();
         metrics.register_transactions();
         metrics.register_tenants();
-        metrics.register_later("pubsub_delayed");
+        metrics.register_delayed("pubsub_delayed");
         let (to, help) = (&mut metrics.registry, "Delayed records cancelled on this broker");
-        add(to, "pubsub_delayed_cancelled", help, &metrics.later_cancelled);
+        add(to, "pubsub_delayed_cancelled", help, &metrics.delayed_cancelled);
         // The name in 0.2.0, which dashboards may use.
-        metrics.register_later("pubsub_later");
+        metrics.register_delayed("pubsub_later");
         metrics
     }
 
@@ -294,11 +294,11 @@ impl Metrics {
         add(to, "last_stable_offset_lag", help, &self.last_stable_offset_lag);
     }
 
-    fn register_later(&mut self, prefix: &str) {
+    fn register_delayed(&mut self, prefix: &str) {
         let to = self.registry.sub_registry_with_prefix(prefix);
-        add(to, "waiting", "Delayed publishes waiting on this broker", &self.later_waiting);
-        add(to, "published", "Delayed records published by this broker", &self.later_published);
-        add(to, "dropped", "Delayed records dropped because their topic was deleted", &self.later_dropped);
+        add(to, "waiting", "Delayed publishes waiting on this broker", &self.delayed_waiting);
+        add(to, "published", "Delayed records published by this broker", &self.delayed_published);
+        add(to, "dropped", "Delayed records dropped because their topic was deleted", &self.delayed_dropped);
     }
 
     pub(crate) fn publish(&self, outcome: &'static str, records: u64, seconds: f64) {

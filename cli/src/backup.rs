@@ -68,7 +68,7 @@ const OLD_BROKERS: &str = "grants, delayed records, offsets of consumers without
 and the exact bytes and timestamps of Kafka records. These are missing because a broker is older than 0.3.0: \
 take a new backup after you upgrade the brokers";
 /// How long a command looks for brokers that answer: longer than the loss of some.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_DEADLINE: Duration = Duration::from_secs(60);
 /// Partitions that are copied at the same time; each takes some MiB of memory.
 pub(crate) const AT_ONCE: usize = 4;
 /// How often the manifest tells what is done.
@@ -129,7 +129,7 @@ pub(crate) fn is_unsupported(error: &CallError) -> bool {
 /// Saves what is not saved yet.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
     let bucket = Bucket::at(&args.dir, &args.storage)?;
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     match &bucket {
         Some(bucket) => to_bucket(&client, &args, bucket).await?,
         None if args.full || args.keep.is_some() => {

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// A replica that holds less than another one is given this long to catch up.
 const CATCH_UP: Duration = Duration::from_secs(10);
 /// Pause between two looks at such a replica.
@@ -62,7 +62,7 @@ struct Report {
 
 /// Compares all replicas.
 pub(crate) async fn run(args: CheckArgs) -> Result<(), Failure> {
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     let topic = client.admin().topic(&args.topic).await?;
     let brokers = client.admin().brokers().await?.brokers;
     let addresses: BTreeMap<BrokerId, String> =

@@ -18,7 +18,7 @@ use pubsub_core::wire::admin::{BrokerDescription, BrokerList, BrokerStanding, Co
 use serde::Serialize;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// A broker that does not answer a question about itself within this time is shown as silent.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -101,7 +101,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Failure> {
         ClusterCommand::Recover(args) => found_anew::run(args).await,
         ClusterCommand::Leave(args) => leave::run(args).await,
         ClusterCommand::Status { output, connection } => {
-            status(output, &connection.client(PATIENCE).await?).await
+            status(output, &connection.client(RETRY_DEADLINE).await?).await
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::subscribe::start::shown;
 use crate::topic::confirmed;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use pubsub_core::limits::LATER_LIST_MAX;
+use pubsub_core::limits::DELAY_LIST_MAX;
 use pubsub_core::wire::delayed::DelayedList;
 use serde_json::json;
 use std::io::IsTerminal;
@@ -36,7 +36,7 @@ pub(crate) enum DelayedCommand {
         #[command(flatten)]
         target: Target,
         /// List at most this many records
-        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(LATER_LIST_MAX)))]
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(DELAY_LIST_MAX)))]
         limit: u32,
         /// Continue a previous list; its output has the value
         #[arg(long, value_name = "CURSOR")]

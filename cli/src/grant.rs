@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use pubsub_core::access::{GrantSpec, GrantSpecs, Permission, TokenHash};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 
 const SET_EXAMPLES: &str = "\
 Examples:
@@ -101,15 +101,15 @@ pub(crate) async fn run(command: GrantCommand) -> Result<(), Failure> {
             (grant.users, grant.user_groups) = (args.user, args.user_group);
             (grant.topics, grant.groups) = (args.topic, args.group);
             grant.allow = args.allow.into_iter().map(permission).collect();
-            args.connection.client(PATIENCE).await?.admin().set_grant_spec(&args.name, &grant).await?;
+            args.connection.client(RETRY_DEADLINE).await?.admin().set_grant_spec(&args.name, &grant).await?;
             crate::output::line(&format!("grant {} is in effect", args.name));
         }
         GrantCommand::List { output, connection } => {
-            let grants = connection.client(PATIENCE).await?.admin().grant_specs().await?;
+            let grants = connection.client(RETRY_DEADLINE).await?.admin().grant_specs().await?;
             output.print(&grants, listed);
         }
         GrantCommand::Delete { name, connection } => {
-            connection.client(PATIENCE).await?.admin().delete_grant(&name).await?;
+            connection.client(RETRY_DEADLINE).await?.admin().delete_grant(&name).await?;
             crate::output::line(&format!("deleted grant {name}"));
         }
     }

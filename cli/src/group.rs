@@ -17,7 +17,7 @@ use pubsub_core::wire::admin::{GroupAssignment, GroupList, GroupPartition, Group
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// Most groups that are named to who asks for one that there is not.
 const NAMED_MAX: usize = 10;
 
@@ -107,14 +107,14 @@ pub(crate) enum GroupCommand {
 pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List { output, connection } => {
-            output.print(&connection.client(PATIENCE).await?.admin().groups().await?, list);
+            output.print(&connection.client(RETRY_DEADLINE).await?.admin().groups().await?, list);
         }
         GroupCommand::Describe { group, output, connection } => {
-            let admin = connection.client(PATIENCE).await?.admin();
+            let admin = connection.client(RETRY_DEADLINE).await?.admin();
             output.print(&known(&admin, admin.group_status(group.as_str()).await).await?, describe);
         }
         GroupCommand::Lag { group, topic, output, connection } => {
-            let admin = connection.client(PATIENCE).await?.admin();
+            let admin = connection.client(RETRY_DEADLINE).await?.admin();
             output.print(&admin.group_lag(group.as_str(), topic.as_str()).await?, |total| {
                 format!("{}{}", total.lag, if total.paused { " (paused)" } else { "" })
             });
@@ -128,7 +128,7 @@ pub(crate) async fn run(command: GroupCommand) -> Result<(), Failure> {
         GroupCommand::DeadLetters(args) => redrive::list(args).await?,
         GroupCommand::Redrive(args) => redrive::run(args).await?,
         GroupCommand::Delete { group, output, connection } => {
-            let admin = connection.client(PATIENCE).await?.admin();
+            let admin = connection.client(RETRY_DEADLINE).await?.admin();
             let deleted = known(&admin, admin.delete_group(group.as_str()).await).await?;
             output.print(&deleted, |deleted| format!("deleted group {}", deleted.group_id));
         }

@@ -17,7 +17,7 @@ use failed::{Failed, settle};
 use lines::{Bad, Line, Lines, Reading};
 use pubsub_client::producer::{BatchProducer, Due, IdempotencyKey, ProducerConfig, PublishError, Ticket};
 use pubsub_client::record::NewRecord;
-use pubsub_core::limits::LATER_DELAY_MS_MAX;
+use pubsub_core::limits::DELAY_MS_MAX;
 use pubsub_core::partition::Acks;
 use recipe::{Content, Recipe, Refusal};
 use report::Report;
@@ -31,9 +31,9 @@ use tokio::time::Instant;
 /// Outcomes that may wait to be looked at; enough for several batches.
 const TICKETS_MAX: usize = 10_000;
 /// How long brokers are tried if not said otherwise.
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_DEADLINE: Duration = Duration::from_secs(60);
 /// A line of the terminal is given up sooner than a line of a pipe: somebody is waiting.
-const INTERACTIVE_PATIENCE: Duration = Duration::from_secs(15);
+const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// After a signal, records that were already sent are awaited for this long, so that the summary is exact.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -183,7 +183,7 @@ fn rate(text: &str) -> Result<f64, String> {
 }
 
 fn delay(text: &str) -> Result<Duration, String> {
-    let delay = time_or_zero(text).ok().filter(|delay| *delay <= Duration::from_millis(LATER_DELAY_MS_MAX));
+    let delay = time_or_zero(text).ok().filter(|delay| *delay <= Duration::from_millis(DELAY_MS_MAX));
     delay.ok_or_else(|| {
         format!("{text:?} is not a valid delay: use a number and a unit, such as 90s, 10m or 7d; at most 30d")
     })
@@ -195,8 +195,8 @@ fn seconds(text: &str) -> Result<u64, String> {
         .or_else(|_| time_or_zero(text).map(|time| time.as_secs() + u64::from(time.subsec_nanos() > 0)))
 }
 
-fn patience(retry_for: Option<u64>, typed: bool) -> Duration {
-    let usual = if typed { INTERACTIVE_PATIENCE } else { PATIENCE };
+fn retry_deadline(retry_for: Option<u64>, typed: bool) -> Duration {
+    let usual = if typed { INTERACTIVE_TIMEOUT } else { RETRY_DEADLINE };
     retry_for.map_or(usual, Duration::from_secs)
 }
 
@@ -220,7 +220,7 @@ pub(crate) async fn run(mut args: PublishArgs) -> Result<(), Failure> {
     };
     let from_stdin = args.values.is_empty() && args.file.as_ref().is_none_or(|file| file.as_os_str() == "-");
     let typed = from_stdin && !args.whole && std::io::stdin().is_terminal();
-    let client = args.connection.lasting_client(patience(args.retry_for, typed)).await?;
+    let client = args.connection.lasting_client(retry_deadline(args.retry_for, typed)).await?;
     let config = ProducerConfig {
         acks: args.acks.into(),
         partition: args.partition,
@@ -411,8 +411,11 @@ mod tests {
 
     #[test]
     fn brokers_are_tried_for_as_long_as_it_was_said_at_a_terminal_too() {
-        assert_eq!([patience(Some(5), true), patience(Some(5), false)], [Duration::from_secs(5); 2]);
-        assert!(patience(None, true) < patience(None, false), "somebody is waiting");
+        assert_eq!(
+            [retry_deadline(Some(5), true), retry_deadline(Some(5), false)],
+            [Duration::from_secs(5); 2]
+        );
+        assert!(retry_deadline(None, true) < retry_deadline(None, false), "somebody is waiting");
     }
 
     #[test]

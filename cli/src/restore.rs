@@ -46,7 +46,7 @@ administrator can restore grants. Grants that already exist in the cluster are n
 If one topic cannot be restored, the command continues with the other topics. To resume after an error or an
 interruption, run the same command again.";
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const RETRY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Arguments of `pubsub restore`.
 #[derive(Debug, Args)]
@@ -174,8 +174,12 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         args.output.print(&manifest, shown);
         return failures.into_result();
     }
-    let restore =
-        Restore { args: &args, origin, manifest: &manifest, client: args.connection.client(PATIENCE).await? };
+    let restore = Restore {
+        args: &args,
+        origin,
+        manifest: &manifest,
+        client: args.connection.client(RETRY_DEADLINE).await?,
+    };
     if let Some(restored) = restore.all(&mut failures).await {
         args.output.print(&restored, restored_table);
     }

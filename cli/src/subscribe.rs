@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long one request goes from broker to broker.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RETRY_DEADLINE: Duration = Duration::from_secs(5);
 /// Pause after such a round.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a first broker is waited for: longer than an election and a session time-out together.
@@ -145,7 +145,7 @@ pub(crate) async fn run(args: SubscribeArgs) -> Result<(), Failure> {
     if args.max == Some(0) {
         return Ok(());
     }
-    let client = args.connection.lasting_client(PATIENCE).await?;
+    let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
     // Without handlers a signal would end the process before the last records are committed.
     let stopped = stop_signal();
     tokio::pin!(stopped);

@@ -25,7 +25,7 @@ use serde_json::Value;
 use std::io::{BufRead, IsTerminal, Write};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Commands on topics.
 #[derive(Debug, Subcommand)]
@@ -270,12 +270,12 @@ pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
         TopicCommand::Create(args) => create(args).await,
         TopicCommand::CreateAll(args) => batch::run(args).await,
         TopicCommand::List { internal, output, connection } => {
-            let topics = connection.client(PATIENCE).await?.admin().topics(internal).await?;
+            let topics = connection.client(RETRY_DEADLINE).await?.admin().topics(internal).await?;
             output.print(&topics, list_table);
             Ok(())
         }
         TopicCommand::Describe { name, output, connection } => {
-            let topic = connection.client(PATIENCE).await?.admin().topic(&checked(&name)?).await?;
+            let topic = connection.client(RETRY_DEADLINE).await?.admin().topic(&checked(&name)?).await?;
             output.print(&topic, describe);
             Ok(())
         }
@@ -290,7 +290,7 @@ pub(crate) async fn run(command: TopicCommand) -> Result<(), Failure> {
             if !yes && std::io::stdin().is_terminal() && !confirmed(&question, &name)? {
                 return Err(Failure::local("nothing was deleted"));
             }
-            let admin = connection.client(PATIENCE).await?.admin();
+            let admin = connection.client(RETRY_DEADLINE).await?.admin();
             let deleted = admin.delete_topic_as(&name, if_empty, owner_uid.as_deref()).await?;
             output.print(&deleted, |deleted| format!("deleted topic {}", deleted.topic));
             Ok(())
@@ -330,7 +330,7 @@ async fn create(args: CreateArgs) -> Result<(), Failure> {
     let owner_id = args.owner_id.map(BrokerId);
     let request = CreateTopicRequest { owner_id, ..CreateTopicRequest::new(checked(&args.name)?, settings) };
     let guard = Guard { take_ownership: args.take_ownership, ..Guard::default() };
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let created = admin.create_topic_with_options(&request, &args.options.options(), &guard).await?;
     args.output.print(&created, |created| {
         let done = if created.created { "created topic" } else { "found existing topic" };
@@ -364,7 +364,7 @@ async fn alter(args: AlterArgs) -> Result<(), Failure> {
             Failure::usage("no setting to change was specified").hint("see `pubsub topic alter --help`")
         );
     }
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     let guard = Guard { owner_uid: args.owner_uid, take_ownership: args.take_ownership };
     let altered =
         client.admin().alter_topic_with_options(&checked(&args.name)?, &change, &options, &guard).await?;

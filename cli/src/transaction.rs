@@ -44,10 +44,10 @@ pub(crate) enum TransactionCommand {
     #[command(after_help = ABORT_EXAMPLES)]
     Abort {
         /// The producer's transactional id
-        #[arg(value_parser = transactional_id, required_unless_present = "Place", conflicts_with = "Place")]
+        #[arg(value_parser = transactional_id, required_unless_present = "HangingArgs", conflicts_with = "HangingArgs")]
         id: Option<TransactionalId>,
         #[command(flatten)]
-        place: Option<Place>,
+        place: Option<HangingArgs>,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
@@ -58,7 +58,7 @@ pub(crate) enum TransactionCommand {
 /// Where a hanging transaction begins.
 #[derive(Debug, Args)]
 #[group(requires_all = ["topic", "partition", "first_offset"])]
-pub(crate) struct Place {
+pub(crate) struct HangingArgs {
     /// The topic of a hanging transaction
     #[arg(long, required = false)]
     topic: String,
@@ -80,7 +80,7 @@ pub(crate) async fn run(command: TransactionCommand) -> Result<(), Failure> {
             );
         }
         TransactionCommand::Abort {
-            place: Some(Place { topic, partition, first_offset }),
+            place: Some(HangingArgs { topic, partition, first_offset }),
             output,
             connection,
             ..

@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 /// How long one request goes from broker to broker.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RETRY_DEADLINE: Duration = Duration::from_secs(10);
 /// Most commands that run at a time.
 const WORKERS_MAX: i64 = 1_000;
 
@@ -140,7 +140,7 @@ pub(crate) async fn run(args: WorkArgs) -> Result<(), Failure> {
         until_empty: args.until_empty,
         ..WorkConfig::new(&args.topic, &args.group)
     };
-    let client = args.connection.lasting_client(PATIENCE).await?;
+    let client = args.connection.lasting_client(RETRY_DEADLINE).await?;
     let worker = client.worker(config).map_err(|error| Failure::usage(error.to_string()))?;
     Shift::new(&args, target).work(&worker).await
 }

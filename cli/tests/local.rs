@@ -120,7 +120,16 @@ fn clusters_on_free_ports_print_their_addresses_and_stop_when_their_input_closes
     let start = || {
         let dir = tempfile::tempdir().unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_pubsub"));
-        command.args(["local", "--free-ports", "--stop-on-stdin-eof", "-o", "json", "--brokers", "2", "--data"]);
+        command.args([
+            "local",
+            "--free-ports",
+            "--stop-on-stdin-eof",
+            "-o",
+            "json",
+            "--brokers",
+            "2",
+            "--data",
+        ]);
         command.arg(dir.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         (command.spawn().unwrap(), dir)
     };

@@ -35,7 +35,7 @@ const ANSWER_SLACK: Duration = Duration::from_secs(3);
 /// A group's member asks this often which partitions it may read by now: one that left or came is followed within a second.
 const SHARE_EVERY: Duration = Duration::from_millis(500);
 /// A reader without a group asks this often whether partitions were added, or the topic was made again.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// What answers may hold that wait for the caller, together. One record always fits into each.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Brokers that lag behind may not know a topic or an offset yet: so many refusals are taken for that.
@@ -189,8 +189,8 @@ impl Consumer {
             let (partition, from, asked_at, result) = match outcome {
                 None => continue,
                 // Without a coordinator the partitions that are known can be read all the same.
-                Some(Done::Looked(Err(_))) => continue,
-                Some(Done::Looked(Ok(subscribed))) => {
+                Some(Done::SubscriptionPolled(Err(_))) => continue,
+                Some(Done::SubscriptionPolled(Ok(subscribed))) => {
                     self.take_up(subscribed, false).await?;
                     continue;
                 }
@@ -443,7 +443,7 @@ impl Consumer {
     /// Starts a long-poll for every partition that has none on its way.
     fn ask(&mut self) {
         if self.config.group.is_none() {
-            self.in_flight.look(&self.transport, self.reader.subscription(None), LOOK_EVERY);
+            self.in_flight.poll_subscription(&self.transport, self.reader.subscription(None), POLL_INTERVAL);
         }
         let wait = self.wait();
         let bytes_max = WAITING_BYTES_MAX / self.assigned.len().max(1);

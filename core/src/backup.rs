@@ -3,12 +3,12 @@
 pub mod chunks;
 pub mod expiry;
 
+use crate::delay::records::{Entry, Schedule, Stored, Wait, bytes_max, push_wait};
 use crate::group::kafka::OFFSET_METADATA_BYTES_MAX;
 use crate::group::redrive::Marks;
 use crate::ids::{ConsumerId, GroupId, LeaderEpoch, Offset, Reader, TopicId, TopicName, TopicPartition};
-use crate::later::records::{Entry, Schedule, Stored, Wait, bytes_max, push_wait};
 use crate::limits::{
-    LATER_DELIVERY_REQUESTS_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
+    DELAY_DELIVERY_REQUESTS_MAX, POLL_BYTES_MAX, WORK_HELD_MAX, WORK_OPEN_MAX, WORK_REASON_BYTES_MAX,
 };
 use crate::record::{Batch, BatchBuilder, BatchError, Producer, Record};
 use base64::Engine;
@@ -445,8 +445,8 @@ impl DelayedImport {
         known_at: crate::ids::At,
         now_ms: i64,
     ) -> Result<Batch, ImportError> {
-        if self.delayed.len() > LATER_DELIVERY_REQUESTS_MAX {
-            return Err(ImportError::TooMany { what: "delayed batches", most: LATER_DELIVERY_REQUESTS_MAX });
+        if self.delayed.len() > DELAY_DELIVERY_REQUESTS_MAX {
+            return Err(ImportError::TooMany { what: "delayed batches", most: DELAY_DELIVERY_REQUESTS_MAX });
         }
         let mut builder = BatchBuilder::new();
         for (index, one) in self.delayed.iter().enumerate() {

@@ -13,6 +13,7 @@ pub mod compaction;
 pub mod contact;
 pub mod control;
 pub mod dedup;
+pub mod delay;
 pub mod group;
 pub mod health;
 #[warn(missing_docs)]
@@ -20,7 +21,6 @@ pub mod ids;
 pub mod invariants;
 pub mod isolation;
 pub mod kafka;
-pub mod later;
 pub mod limits;
 pub mod lookup;
 pub mod memory;

@@ -144,33 +144,33 @@ pub const GROUP_PARTITIONS: u32 = 8;
 /// Name of the internal topic of consumer groups.
 pub const GROUPS_TOPIC: &str = "__groups";
 /// Name of the internal topic of delayed records.
-pub const LATER_TOPIC: &str = "__later";
+pub const DELAY_TOPIC: &str = "__later";
 /// Its partitions; fixed for the life of a cluster.
-pub const LATER_PARTITIONS: u32 = 8;
+pub const DELAY_PARTITIONS: u32 = 8;
 /// Longest delay of a publish, milliseconds: 30 days.
-pub const LATER_DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
+pub const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
 /// Batches of delayed records that wait in one partition of the internal topic; past it publishers are told to come back (503).
 /// Their leader holds the time, place and id of each in memory, some 230 bytes.
-pub const LATER_WAITING_MAX: usize = 500_000;
+pub const DELAY_WAITING_MAX: usize = 500_000;
 /// Largest batch of delayed records, bytes: with a frame around it, it is a record of the internal topic.
-pub const LATER_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;
+pub const DELAY_BATCH_BYTES_MAX: usize = BATCH_BYTES_MAX - 1_024;
 /// The same for one large record. A restore sends it as Base64 in one request.
-pub const LATER_LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX / 4 * 3 - 1_024;
+pub const DELAY_LARGE_BATCH_BYTES_MAX: usize = BODY_BYTES_MAX / 4 * 3 - 1_024;
 /// Bytes that a partition of the internal topic may hold besides twice what waits: then what has waited longest is moved to its
 /// end, and the log is cut before the rest.
-pub const LATER_LOG_SPARE_BYTES: u64 = 4 << 20;
+pub const DELAY_LOG_SPARE_BYTES: u64 = 4 << 20;
 /// Bytes of records that wait no more, past which the log is cut.
-pub const LATER_CUT_BYTES: u64 = 256 << 10;
+pub const DELAY_CUT_BYTES: u64 = 256 << 10;
 /// Batches of delayed records that are published, or moved, in one go.
-pub const LATER_DELIVERY_REQUESTS_MAX: usize = 1_000;
+pub const DELAY_DELIVERY_REQUESTS_MAX: usize = 1_000;
 /// Bytes of them; one batch always fits.
-pub const LATER_DELIVERY_BYTES_MAX: u64 = 1 << 20;
+pub const DELAY_DELIVERY_BYTES_MAX: u64 = 1 << 20;
 /// Partitions for which one leader of delayed records publishes at the same time; further ones take turns.
-pub const LATER_DELIVERIES_MAX: usize = 32;
+pub const DELAY_DELIVERIES_MAX: usize = 32;
 /// Batches of delayed records that one request cancels in one commit, so that deliveries continue during a large cancellation.
-pub const LATER_CANCEL_MAX: usize = 2_000;
+pub const DELAY_CANCEL_MAX: usize = 2_000;
 /// Most records in one page of a list of delayed records.
-pub const LATER_LIST_MAX: u32 = 1_000;
+pub const DELAY_LIST_MAX: u32 = 1_000;
 /// Version of the messages between brokers.
 pub const PROTO: u16 = 1;
 /// A member that is not heard for this long loses its partitions, milliseconds.
@@ -214,9 +214,9 @@ pub const WORK_HELD_MAX: usize = 100_000;
 /// With fewer free records than this at hand, a coordinator looks for more.
 pub const WORK_AHEAD_MIN: usize = 1_000;
 /// Records that one such look finds at most, and bytes that it reads, about.
-pub const WORK_LOOK_RECORDS: usize = 2_000;
-/// See [`WORK_LOOK_RECORDS`].
-pub const WORK_LOOK_BYTES: usize = 1 << 20;
+pub const WORK_PEEK_RECORDS: usize = 2_000;
+/// See [`WORK_PEEK_RECORDS`].
+pub const WORK_PEEK_BYTES: usize = 1 << 20;
 /// Records, and runs of finished ones, that one coordinator keeps for all groups, about 16 MiB: with more it looks for others only
 /// where a partition has none at hand.
 pub const WORK_WEIGHT_MAX: usize = 400_000;
@@ -227,7 +227,7 @@ pub const WORK_RETRY_MS_MAX: u64 = 600_000;
 /// The longest delay that a worker or a group may ask for, ms: a day.
 pub const WORK_DELAY_MS_MAX: u64 = 86_400_000;
 /// Pause before a record that could not be set aside is tried again, ms.
-pub const WORK_BURY_AGAIN_MS: u64 = 2_000;
+pub const WORK_DEAD_LETTER_RETRY_MS: u64 = 2_000;
 /// Dead letters in one step of a redrive, in a selection, and in a page of their list.
 pub const REDRIVE_STEP_LETTERS: usize = 1_000;
 /// Bytes of dead letters in such a step or page, and in a batch of their copies; one always fits.

@@ -9,9 +9,9 @@ pub mod notice;
 use crate::access::{GrantSpec, Identity};
 use crate::control::Extras;
 use crate::dedup::KeyHash;
+use crate::delay::listing::DelayedQuery;
 use crate::ids::{At, BrokerId, LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
 use crate::isolation::{Aborted, Isolation};
-use crate::later::listing::DelayedQuery;
 use crate::partition::ReplicaView;
 use crate::record::timestamps::TimeQuery;
 use crate::wire::admin::{AlterTopicRequest, CreateTopicRequest};
@@ -58,7 +58,7 @@ pub enum Request {
     /// Returns the [`crate::backup::DelayedPage`] at a cursor.
     ExportDelayed(u64),
     /// Lists, reads or cancels a topic's delayed records in a partition of their internal topic that the receiver leads. The
-    /// receiver must support [`crate::later::CANCEL_LEVEL`].
+    /// receiver must support [`crate::delay::CANCEL_LEVEL`].
     Delayed(TopicPartition, TopicId, DelayedQuery),
     /// Deletes the oldest records of a partition, and returns its low watermark. Needs [`crate::partition::PURGE_LEVEL`].
     Purge {

@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 const SECRET: &str = "a secret that only tests use";
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 fn config(secret: Option<&str>) -> Config {
     Config {
@@ -66,7 +66,7 @@ impl Listener {
     }
 
     async fn next_push(&mut self) -> DiscoveryMap {
-        tokio::time::timeout(PATIENCE, self.pushes.recv()).await.expect("a push in time").unwrap().0
+        tokio::time::timeout(WAIT_MAX, self.pushes.recv()).await.expect("a push in time").unwrap().0
     }
 
     /// Waits for a push that lists exactly these brokers; maps in between may be skipped or seen.
@@ -245,7 +245,7 @@ async fn program() -> (tokio::process::Child, tokio::process::ChildStdin, String
     let stdin = child.stdin.take().unwrap();
     let mut log = BufReader::new(child.stderr.take().unwrap()).lines();
     let line =
-        tokio::time::timeout(PATIENCE, log.next_line()).await.expect("a log line in time").unwrap().unwrap();
+        tokio::time::timeout(WAIT_MAX, log.next_line()).await.expect("a log line in time").unwrap().unwrap();
     tokio::spawn(async move { while let Ok(Some(_)) = log.next_line().await {} });
     (child, stdin, line)
 }
@@ -255,7 +255,7 @@ async fn the_program_ends_when_its_parent_goes_away() {
     let (mut child, stdin, line) = program().await;
     assert!(line.contains("discovery started"), "{line}");
     drop(stdin);
-    let status = tokio::time::timeout(PATIENCE, child.wait()).await.expect("an end in time").unwrap();
+    let status = tokio::time::timeout(WAIT_MAX, child.wait()).await.expect("an end in time").unwrap();
     assert!(status.success());
 }
 
@@ -264,7 +264,7 @@ async fn the_program_ends_in_order_on_sigterm() {
     let (mut child, _stdin, _) = program().await;
     let id = child.id().unwrap().to_string();
     assert!(tokio::process::Command::new("kill").args(["-TERM", &id]).status().await.unwrap().success());
-    let status = tokio::time::timeout(PATIENCE, child.wait()).await.expect("an end in time").unwrap();
+    let status = tokio::time::timeout(WAIT_MAX, child.wait()).await.expect("an end in time").unwrap();
     assert!(status.success(), "{status}");
 }
 

@@ -57,9 +57,9 @@ pub struct Brokers {
 
 impl Brokers {
     /// Starts the task that looks, with a client of its own that does not wait for long; it ends with `stop`.
-    pub fn start(client: Client, looks: Client, stop: CancellationToken) -> Self {
+    pub fn start(client: Client, polls: Client, stop: CancellationToken) -> Self {
         let (asks, inbox) = mpsc::channel(ASKS_MAX);
-        let looker = Looker { client: looks, cluster: None, failed: None };
+        let looker = Looker { client: polls, cluster: None, failed: None };
         tokio::spawn(stop.run_until_cancelled_owned(looker.run(inbox)));
         Self { client, asks }
     }
@@ -262,7 +262,7 @@ impl Looker {
     }
 
     async fn answer(&mut self, asks: Vec<Ask>) {
-        let (facts, topics) = match self.look(&asks).await {
+        let (facts, topics) = match self.poll(&asks).await {
             Ok(seen) => seen,
             Err(error) => {
                 for ask in asks {
@@ -278,7 +278,7 @@ impl Looker {
         }
     }
 
-    async fn look(
+    async fn poll(
         &mut self,
         asks: &[Ask],
     ) -> Result<(Arc<Observed>, BTreeMap<String, TopicDescription>), CallError> {

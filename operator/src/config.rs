@@ -152,7 +152,7 @@ impl Watched {
 
 /// Where the operator lives and what it watches.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct Installation {
     /// Whose Topics are looked after.
     pub watched: Watched,
     /// Namespace of the Lease and of the brokers.
@@ -167,7 +167,7 @@ pub struct Place {
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Where it lives.
-    pub place: Place,
+    pub place: Installation,
     /// Namespaces whose Topics may adopt topics that belong to no namespace.
     pub adopters: Watched,
     /// With tenancy, the namespaces that are served without being tenants. All namespaces are watched then.
@@ -198,7 +198,7 @@ pub struct Config {
     pub port: u16,
 }
 
-impl TryFrom<PlaceArguments> for Place {
+impl TryFrom<PlaceArguments> for Installation {
     type Error = anyhow::Error;
 
     fn try_from(arguments: PlaceArguments) -> anyhow::Result<Self> {
@@ -234,7 +234,7 @@ impl TryFrom<RunArguments> for Config {
         let secret = arguments.cluster_secret.as_deref().filter(|text| !text.is_empty());
         let listed = arguments.adopt_unmanaged.iter().map(|name| name.trim().to_owned());
         let adopters: BTreeSet<_> = listed.chain([arguments.place.namespace.clone()]).collect();
-        let mut place = Place::try_from(arguments.place)?;
+        let mut place = Installation::try_from(arguments.place)?;
         Ok(Self {
             tenancy: arguments.tenancy.then(|| std::mem::replace(&mut place.watched, Watched::All)),
             adopters: if adopters.contains("*") { Watched::All } else { Watched::Namespaces(adopters) },
@@ -260,8 +260,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn place(watch: &str) -> anyhow::Result<Place> {
-        Place::try_from(PlaceArguments {
+    fn place(watch: &str) -> anyhow::Result<Installation> {
+        Installation::try_from(PlaceArguments {
             watch: watch.to_owned(),
             namespace: "home".to_owned(),
             pod_name: Some("operator-0".to_owned()),

@@ -9,7 +9,7 @@ use crate::crd::{GroupsStatus, Topic};
 use crate::feed::Heard;
 use crate::metrics::ReadyLabel;
 use crate::owner::Owner;
-use crate::queue::{Queue, jittered, next_look};
+use crate::queue::{Queue, jittered, next_poll};
 use crate::reconcile::{Again, Context, Done, Job, reconcile};
 use crate::status;
 use crate::tenancy::{Standing, Tenancy};
@@ -217,7 +217,7 @@ impl Controller {
             Again::Never => return,
         };
         let stale_at = done.observed_at.map(|at| at + self.context.config.observation_age + MOMENT);
-        self.queue.ask(key, next_look(now, wait, stale_at));
+        self.queue.ask(key, next_poll(now, wait, stale_at));
     }
 
     fn watched(&mut self, seen: watch::Seen<Topic>) {

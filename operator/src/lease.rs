@@ -48,7 +48,7 @@ enum Decision {
 
 /// Who looks at a Lease, and when.
 #[derive(Clone, Copy, Debug)]
-struct Look<'a> {
+struct Observation<'a> {
     me: &'a str,
     /// The account's uid, if the API server told it.
     account: Option<&'a str>,
@@ -63,24 +63,24 @@ fn holds_off(lease: &Lease) -> bool {
 }
 
 /// Decides about a Lease.
-fn decide(lease: &Lease, look: Look<'_>) -> Decision {
+fn decide(lease: &Lease, observation: Observation<'_>) -> Decision {
     let spec = lease.spec.clone().unwrap_or_default();
     let holder = spec.holder_identity.as_deref().unwrap_or_default();
-    if holder.is_empty() || holder == look.me {
+    if holder.is_empty() || holder == observation.me {
         return Decision::Take;
     }
     let seconds = spec.lease_duration_seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(0);
     let duration = Duration::from_secs(seconds);
-    let mut passed = look.unchanged_for;
+    let mut passed = observation.unchanged_for;
     if holds_off(lease) {
         let held_off = lease.metadata.annotations.as_ref().and_then(|all| all.get(HELD_OFF_ACCOUNT));
-        if let (Some(held_off), Some(mine)) = (held_off, look.account)
+        if let (Some(held_off), Some(mine)) = (held_off, observation.account)
             && held_off != mine
         {
             return Decision::Take;
         }
         // It wrote once. Whoever came later need not wait from then on; clocks that differ by seconds do no harm here.
-        let written = spec.renew_time.map(|time| look.now.duration_since(time.0));
+        let written = spec.renew_time.map(|time| observation.now.duration_since(time.0));
         passed = passed.max(written.and_then(|ago| Duration::try_from(ago).ok()).unwrap_or_default());
     }
     match duration.checked_sub(passed) {
@@ -211,13 +211,13 @@ impl LeaseLock {
             };
             self.seen = Some((version, since));
             let account = if holds_off(lease) { self.account().await } else { None };
-            let look = Look {
+            let observation = Observation {
                 me: &self.identity,
                 account: account.as_deref(),
                 unchanged_for: since.elapsed(),
                 now: Timestamp::now(),
             };
-            let decision = decide(lease, look);
+            let decision = decide(lease, observation);
             if decision != Decision::Take {
                 return Ok(decision);
             }
@@ -385,9 +385,13 @@ mod tests {
         ];
         for (lease, unchanged_for, decision) in cases {
             // Its clock may be far behind, so what it says of the time does not count.
-            let look =
-                Look { me: "me", account: None, unchanged_for: seconds(unchanged_for), now: at(9_000) };
-            assert_eq!(decide(&lease, look), decision, "{lease:?} {unchanged_for} s");
+            let observation = Observation {
+                me: "me",
+                account: None,
+                unchanged_for: seconds(unchanged_for),
+                now: at(9_000),
+            };
+            assert_eq!(decide(&lease, observation), decision, "{lease:?} {unchanged_for} s");
         }
     }
 
@@ -412,8 +416,9 @@ mod tests {
             (of(None), None, 900, Decision::Wait(seconds(120))),
         ];
         for (lease, account, second, decision) in cases {
-            let look = Look { me: "me", account, unchanged_for: Duration::ZERO, now: at(second) };
-            assert_eq!(decide(&lease, look), decision, "{account:?} {second} s");
+            let observation =
+                Observation { me: "me", account, unchanged_for: Duration::ZERO, now: at(second) };
+            assert_eq!(decide(&lease, observation), decision, "{account:?} {second} s");
         }
     }
 
@@ -425,7 +430,7 @@ mod tests {
             lease.metadata.resource_version = Some(version.to_string());
             lease
         };
-        for (found, anew) in [(None, true), (Some(mine(7)), true), (Some(mine(11)), false)] {
+        for (found, is_lost) in [(None, true), (Some(mine(7)), true), (Some(mine(11)), false)] {
             let there = found.clone();
             let client = scripted_api_server(move |method, _, body| {
                 let written = serde_json::from_str::<Lease>(&body).unwrap_or_default();
@@ -442,7 +447,7 @@ mod tests {
             .await;
             let mut lock = LeaseLock::new(client, "n", "l", "me", Duration::from_secs(15));
             let renewed = lock.renew(mine(10)).await;
-            assert_eq!(renewed.is_err_and(|why| why.is_some()), anew, "{found:?}");
+            assert_eq!(renewed.is_err_and(|why| why.is_some()), is_lost, "{found:?}");
         }
     }
 

@@ -33,7 +33,7 @@ mod zone;
 
 use anyhow::Context;
 use clap::Parser;
-use config::{Arguments, Command, Config, Place};
+use config::{Arguments, Command, Config, Installation};
 use std::ffi::OsString;
 use std::io::Write;
 use tokio_util::sync::CancellationToken;
@@ -49,7 +49,7 @@ pub fn cli_main(args: impl Iterator<Item = OsString>) -> anyhow::Result<()> {
         Command::Crd => Ok(std::io::stdout().lock().write_all(crd::yaml()?.as_bytes())?),
         Command::Release(arguments) => {
             start_log("text");
-            runtime()?.block_on(release::release(Place::try_from(arguments.place)?, &arguments.except))
+            runtime()?.block_on(release::release(Installation::try_from(arguments.place)?, &arguments.except))
         }
         Command::Zone { node, file } => {
             start_log("text");

@@ -82,7 +82,7 @@ pub fn jittered(usual: Duration, chance: f64) -> Duration {
 
 /// Returns when an object is looked at next that would be after `wait`: in time to say so when what is known of it becomes too
 /// old at `stale_at`.
-pub fn next_look(now: Instant, wait: Duration, stale_at: Option<Instant>) -> Instant {
+pub fn next_poll(now: Instant, wait: Duration, stale_at: Option<Instant>) -> Instant {
     let usual = now + wait;
     stale_at.filter(|at| *at > now).map_or(usual, |at| at.min(usual))
 }
@@ -156,9 +156,9 @@ mod tests {
     #[test]
     fn a_wait_ends_when_what_is_known_becomes_too_old() {
         let now = Instant::now();
-        assert_eq!(next_look(now, 30 * SECOND, Some(now + 4 * SECOND)), now + 4 * SECOND);
-        assert_eq!(next_look(now, SECOND, Some(now + 4 * SECOND)), now + SECOND);
-        assert_eq!(next_look(now, 30 * SECOND, None), now + 30 * SECOND, "nothing is known");
-        assert_eq!(next_look(now, 30 * SECOND, Some(now)), now + 30 * SECOND, "that was said already");
+        assert_eq!(next_poll(now, 30 * SECOND, Some(now + 4 * SECOND)), now + 4 * SECOND);
+        assert_eq!(next_poll(now, SECOND, Some(now + 4 * SECOND)), now + SECOND);
+        assert_eq!(next_poll(now, 30 * SECOND, None), now + 30 * SECOND, "nothing is known");
+        assert_eq!(next_poll(now, 30 * SECOND, Some(now)), now + 30 * SECOND, "that was said already");
     }
 }

@@ -311,17 +311,17 @@ impl Pass<'_> {
             }
             Plan::Create(request) => {
                 let failed = self.create(&request).await;
-                self.look_again(&claim, failed).await
+                self.requeue(&claim, failed).await
             }
             Plan::Alter(change) => {
                 let failed = self.alter(&change).await;
-                self.look_again(&claim, failed).await
+                self.requeue(&claim, failed).await
             }
         }
     }
 
     /// Looks whether the brokers have what was just asked of them. `failed` is what came of asking, if it was no success.
-    async fn look_again(&mut self, claim: &Claim, failed: Option<Found>) -> Result<Found, kube::Error> {
+    async fn requeue(&mut self, claim: &Claim, failed: Option<Found>) -> Result<Found, kube::Error> {
         let observed = match self.observe().await {
             Ok(observed) => observed,
             Err(outcome) => return Ok(Found::new(outcome, Again::BackOff)),

@@ -3,7 +3,7 @@
 //! That is done by hand or before the operator is uninstalled, and by the operator itself when its namespace is deleted: a
 //! namespace loses its pods first, and would then wait for ever for Topics that nobody lets go.
 
-use crate::config::{Place, Watched};
+use crate::config::{Installation, Watched};
 use crate::controller::watch::Kind;
 use crate::crd::{FINALIZER, Topic, TopicStatus};
 use crate::kubernetes;
@@ -40,7 +40,7 @@ const FAREWELL_TIME_MAX: Duration = Duration::from_secs(20);
 const ENDING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Holds a running operator off, and lets all objects of the watched namespaces go but those of `except`.
-pub(crate) async fn release(place: Place, except: &[String]) -> anyhow::Result<()> {
+pub(crate) async fn release(place: Installation, except: &[String]) -> anyhow::Result<()> {
     let kube = kubernetes().await?;
     let identity = hold_off_identity(&place.identity);
     let mut lease = LeaseLock::new(kube.clone(), &place.namespace, &place.lease, &identity, HELD_OFF);
@@ -79,7 +79,7 @@ pub(crate) async fn abandon(kube: &kube::Client, watched: &Watched, except: &[St
 
 /// Returns whether the operator's namespace is being deleted. It may not read namespaces. But it may make Leases, and what would
 /// be new in such a namespace is refused for that reason, also if it is only tried.
-pub(crate) async fn is_ending(kube: &kube::Client, place: &Place) -> bool {
+pub(crate) async fn is_ending(kube: &kube::Client, place: &Installation) -> bool {
     let api: Api<Lease> = Api::namespaced(kube.clone(), &place.namespace);
     let metadata = ObjectMeta { name: Some(place.lease.clone()), ..ObjectMeta::default() };
     let lease = Lease { metadata, ..Lease::default() };
@@ -132,8 +132,8 @@ async fn release_all(kube: &kube::Client, namespace: Option<&str>, except: &[Str
 }
 
 fn is_held(object: &ObjectMeta, except: &[String]) -> bool {
-    let looked_after = object.namespace.as_ref().is_some_and(|namespace| except.contains(namespace));
-    !looked_after && object.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
+    let managed = object.namespace.as_ref().is_some_and(|namespace| except.contains(namespace));
+    !managed && object.finalizers.iter().flatten().any(|finalizer| finalizer == FINALIZER)
 }
 
 /// Takes the finalizer off an object; returns whether it was still there.
@@ -271,7 +271,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_refusal_that_names_the_cause_says_that_a_namespace_is_ending() {
         let (watched, text) = (Watched::All, String::new);
-        let place = Place { watched, namespace: "n".to_owned(), identity: text(), lease: "l".to_owned() };
+        let place =
+            Installation { watched, namespace: "n".to_owned(), identity: text(), lease: "l".to_owned() };
         let because = |cause: &str| {
             let details =
                 json!({"causes": [{"reason": cause, "message": "m", "field": "metadata.namespace"}]});

@@ -28,8 +28,8 @@ use tracing::{info, warn};
 /// For how long a request to the brokers is tried again: the queue tries again after that, and has others to look after.
 const BROKER_DEADLINE: Duration = Duration::from_secs(5);
 /// Longest wait for what a broker has, and for a connection to it: another one may know as well.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
-const LOOK_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Events of the feed that wait for the loop.
 const FEED_MAX: usize = 256;
 
@@ -49,12 +49,12 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
     let config = Arc::new(config);
     let kube = kubernetes().await?;
     let client = Client::with_config(&config.brokers, transport(&config)).context("read PUBSUB_BROKERS")?;
-    let looks = TransportConfig {
-        answer_timeout: LOOK_TIMEOUT,
-        connect_timeout: LOOK_CONNECT_TIMEOUT,
+    let polls = TransportConfig {
+        answer_timeout: POLL_TIMEOUT,
+        connect_timeout: POLL_CONNECT_TIMEOUT,
         ..transport(&config)
     };
-    let looks = Client::with_config(&config.brokers, looks).context("read PUBSUB_BROKERS")?;
+    let polls = Client::with_config(&config.brokers, polls).context("read PUBSUB_BROKERS")?;
     let scaling = Client::with_config(&config.brokers, transport(&config)).context("read PUBSUB_BROKERS")?;
     let place = &config.place;
     let mut lease =
@@ -64,7 +64,7 @@ pub(crate) async fn run(config: Config, stop: CancellationToken) -> anyhow::Resu
     let context = Arc::new(Context {
         recorder: Recorder::new(kube.clone(), reporter),
         kube,
-        brokers: Brokers::start(client.clone(), looks, served.clone()),
+        brokers: Brokers::start(client.clone(), polls, served.clone()),
         metrics: Arc::clone(&metrics),
         config: Arc::clone(&config),
         topic_is_ready: Notify::new(),

@@ -13,7 +13,7 @@ use crate::brokers::Brokers;
 use crate::controller::objects::Key;
 use crate::controller::watch::{Seen, Watch};
 use crate::crd::subscription::{Subscription, SubscriptionStatus};
-use crate::queue::{jittered, next_look};
+use crate::queue::{jittered, next_poll};
 use crate::reconcile::kubernetes::apply_status_if_unchanged;
 use crate::reconcile::{Context, apply_status};
 use crate::tenancy::{NOT_A_TENANT, Tenancy};
@@ -34,7 +34,7 @@ use tracing::{debug, info, warn};
 /// Objects that are looked after at the same time.
 const AT_ONCE: usize = 8;
 /// Longest look at one object: an API server that hangs must not hold up the others for ever.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(60);
+const PASS_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long others may come that are looked at together with the first that changed.
 const TOGETHER: Duration = Duration::from_millis(200);
 /// How long after an observation has become too old its object is looked at.
@@ -80,13 +80,13 @@ impl Subscriptions {
                 () = self.context.topic_is_ready.notified() => true,
                 Ok(()) = tenancy.changed() => true,
                 () = tokio::time::sleep_until(next), if self.listed => {
-                    failures = if self.look().await { 0 } else { failures + 1 };
+                    failures = if self.reconcile_all().await { 0 } else { failures + 1 };
                     let resync = self.context.config.resync;
                     let usual = if failures == 0 { resync } else { AGAIN.ceiling(failures - 1).min(resync) };
                     let (now, age) = (Instant::now(), self.context.config.observation_age + MOMENT);
                     let stale = self.entries.values().filter_map(|entry| Some(entry.observed_at? + age));
                     let stale_at = stale.filter(|at| *at > now).min();
-                    next = next_look(now, jittered(usual, rand::random()), stale_at);
+                    next = next_poll(now, jittered(usual, rand::random()), stale_at);
                     false
                 }
             };
@@ -133,7 +133,7 @@ impl Subscriptions {
     }
 
     /// Looks at all objects; returns whether none waits for something that may come by itself.
-    async fn look(&mut self) -> bool {
+    async fn reconcile_all(&mut self) -> bool {
         let stays = |entry: &&Entry| entry.object.metadata.deletion_timestamp.is_none();
         if !self.entries.values().any(|entry| stays(&entry)) {
             return true;
@@ -142,19 +142,20 @@ impl Subscriptions {
         let known = self.known(&tenancy).await;
         let firsts =
             Firsts::of(self.entries.values().filter(stays).map(|entry| entry.object.as_ref()), &tenancy);
-        let looks: Vec<_> = self
+        let reconciliations: Vec<_> = self
             .entries
             .iter()
             .filter(|(_, entry)| stays(entry))
             .map(|(key, entry)| {
                 let planned = names::group(&entry.object, &tenancy)
                     .and_then(|_| plan::plan(&entry.object, &firsts, known.as_ref().map_err(plan::failed)?));
-                look_after(Arc::clone(&self.context), key.clone(), entry.clone(), planned)
+                reconcile_one(Arc::clone(&self.context), key.clone(), entry.clone(), planned)
             })
             .collect();
-        let looked: Vec<_> = futures::stream::iter(looks).buffer_unordered(AT_ONCE).collect().await;
+        let reconciled: Vec<_> =
+            futures::stream::iter(reconciliations).buffer_unordered(AT_ONCE).collect().await;
         let mut is_settled = true;
-        for (key, entry, settled) in looked {
+        for (key, entry, settled) in reconciled {
             is_settled &= settled;
             self.entries.insert(key, entry);
         }
@@ -170,13 +171,13 @@ impl Subscriptions {
 }
 
 /// Brings one object to the brokers and writes what came of it. Returns what is remembered, and whether nothing is waited for.
-async fn look_after(
+async fn reconcile_one(
     context: Arc<Context>,
     key: Key,
     mut entry: Entry,
     planned: Result<Wanted, Outcome>,
 ) -> (Key, Entry, bool) {
-    let look = async {
+    let reconcile_all = async {
         let outcome = match planned {
             Ok(wanted) => bring(&context.brokers, &wanted).await.unwrap_or_else(|error| {
                 debug!(subscription = %key, %error, "brokers did not apply the request");
@@ -192,7 +193,7 @@ async fn look_after(
             matches!(outcome, Outcome::Taking(_) | Outcome::Polled(_) | Outcome::Refused(NOT_A_TENANT, _));
         tell(&context, &key, &mut entry, &outcome).await.map(|()| settled)
     };
-    let settled = match tokio::time::timeout(LOOK_TIME_MAX, look).await {
+    let settled = match tokio::time::timeout(PASS_TIME_MAX, reconcile_all).await {
         Ok(Ok(settled)) => settled,
         // It was deleted or made anew meanwhile; the watch tells.
         Ok(Err(kube::Error::Api(status))) if [404, 409].contains(&status.code) => true,

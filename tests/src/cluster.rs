@@ -36,7 +36,7 @@ const LOG_LINES: usize = 60;
 
 /// The addresses and files of one broker; they stay the same over restarts.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct BrokerLayout {
     /// The broker's id.
     pub id: u32,
     /// Its client listener.
@@ -57,7 +57,7 @@ pub struct Place {
 
 #[derive(Debug)]
 struct Broker {
-    place: Place,
+    place: BrokerLayout,
     process: Option<Process>,
     volume: Option<Volume>,
     environment: Vec<(String, String)>,
@@ -123,7 +123,7 @@ impl Cluster {
         }
         let data = self.dir.path().join(format!("data{id}"));
         let log = self.dir.path().join(format!("broker{id}.log"));
-        let place = Place { id, http, peer, kafka: ports::free(), api_base, peer_base, data, log };
+        let place = BrokerLayout { id, http, peer, kafka: ports::free(), api_base, peer_base, data, log };
         let mounted = self.settings.volume_mib.map(|mib| Volume::mount(&place.data, mib));
         let volume = mounted.transpose().expect("a volume can be mounted, as was tried before");
         let broker = Broker { place, process: None, volume, environment: Vec::new(), log_from: 0 };
@@ -149,7 +149,7 @@ impl Cluster {
     ///
     /// # Panics
     /// When there is none of that id.
-    pub fn place(&self, id: u32) -> Place {
+    pub fn place(&self, id: u32) -> BrokerLayout {
         self.lock()[&id].place.clone()
     }
 
@@ -213,7 +213,7 @@ impl Cluster {
     }
 
     /// Returns the environment that the harness gives a broker at `place`.
-    pub fn broker_environment(&self, place: &Place) -> Vec<(String, String)> {
+    pub fn broker_environment(&self, place: &BrokerLayout) -> Vec<(String, String)> {
         let discovery = if self.settings.discovery { self.discovery_url() } else { String::new() };
         let mut variables = environment(&[
             ("BROKER_ID", &place.id.to_string()),
@@ -234,7 +234,7 @@ impl Cluster {
             variables.push(("PUBSUB_KAFKA_PORT".to_owned(), place.kafka.port().to_string()));
         }
         if self.settings.static_peers {
-            let places: Vec<Place> = self.lock().values().map(|broker| broker.place.clone()).collect();
+            let places: Vec<BrokerLayout> = self.lock().values().map(|broker| broker.place.clone()).collect();
             let peers: Vec<_> = places.iter().map(|peer| format!("{}={}", peer.id, peer.peer_base)).collect();
             variables.push(("BROKER_PEERS".to_owned(), peers.join(",")));
         }
@@ -274,7 +274,7 @@ impl Cluster {
     ///
     /// # Panics
     /// When it can't be started.
-    pub fn start_process(&self, place: &Place, variables: &[(String, String)]) -> Process {
+    pub fn start_process(&self, place: &BrokerLayout, variables: &[(String, String)]) -> Process {
         let name = format!("broker {}", place.id);
         let (mut program, mut arguments) = match &self.settings.program {
             Some(program) => (program.clone(), vec!["run-broker"]),

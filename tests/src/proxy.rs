@@ -143,12 +143,12 @@ impl Drop for Proxies {
 }
 
 /// Time between two looks whether anybody listens.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Listens once somebody listens behind; `None` if the port was taken meanwhile, after which nothing works any more.
 async fn opened(listen: SocketAddr, target: SocketAddr) -> Option<TcpListener> {
     while TcpStream::connect(target).await.is_err() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     match TcpListener::bind(listen).await {
         Ok(listener) => Some(listener),

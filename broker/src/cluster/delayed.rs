@@ -1,10 +1,10 @@
 //! Delayed records as the rest of the broker sees them: the topic that holds them, and how many wait.
 
+use pubsub_core::delay::Cancelled;
+use pubsub_core::delay::listing::Summary;
+use pubsub_core::delay::records::adds;
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicName, TopicPartition};
-use pubsub_core::later::Cancelled;
-use pubsub_core::later::listing::Summary;
-use pubsub_core::later::records::adds;
-use pubsub_core::limits::{LATER_TOPIC, LATER_WAITING_MAX};
+use pubsub_core::limits::{DELAY_TOPIC, DELAY_WAITING_MAX};
 use pubsub_core::partition::AppendError;
 use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub(crate) enum Question {
     Count(TopicId, oneshot::Sender<usize>),
     /// How many bytes wait for each topic.
     Bytes(oneshot::Sender<BTreeMap<TopicId, u64>>),
-    /// See [`pubsub_core::later::Pending::summary`].
+    /// See [`pubsub_core::delay::Pending::summary`].
     List { topic: TopicId, from: (i64, Offset), limit: usize, reply: oneshot::Sender<Summary> },
     /// Which of these origins are still pending, each with its current offset.
     Locate { topic: TopicId, origins: Vec<Offset>, reply: oneshot::Sender<Vec<(Offset, Offset)>> },
@@ -37,9 +37,9 @@ type Counts = BTreeMap<Led, (usize, mpsc::Sender<Question>)>;
 pub(crate) type Led = (TopicPartition, LeaderEpoch);
 
 /// Returns the name of the internal topic.
-pub(crate) fn later_topic() -> &'static TopicName {
+pub(crate) fn delay_topic_name() -> &'static TopicName {
     static NAME: LazyLock<TopicName> =
-        LazyLock::new(|| TopicName::try_from(LATER_TOPIC).expect("a valid name"));
+        LazyLock::new(|| TopicName::try_from(DELAY_TOPIC).expect("a valid name"));
     &NAME
 }
 
@@ -92,7 +92,7 @@ impl Delayed {
     /// Returns whether a batch is for the internal topic, and would make more wait there than is kept.
     pub(crate) fn refuses(&self, partition: TopicPartition, batch: &Batch) -> bool {
         let is_full =
-            |(led, (count, _)): (&Led, &(usize, _))| led.0 == partition && *count >= LATER_WAITING_MAX;
+            |(led, (count, _)): (&Led, &(usize, _))| led.0 == partition && *count >= DELAY_WAITING_MAX;
         self.counts().iter().any(is_full) && adds(batch)
     }
 }

@@ -1,12 +1,12 @@
 //! The way to the coordinator of any group, here or elsewhere.
 
-pub(crate) mod look;
 pub(crate) mod members;
+pub(crate) mod peek;
 mod replay;
 mod task;
 mod topic;
 
-pub(crate) use task::{Decided, Grave, Jobs, task};
+pub(crate) use task::{DeadLetterJob, Decided, Jobs, task};
 pub(crate) use topic::coordinator;
 
 use crate::cluster::control::ControlHandle;

@@ -25,12 +25,12 @@ use tokio::time::Instant;
 /// Partitions that one request asks for.
 const ASKED_MAX: usize = 10_000;
 /// How long leaders may take where nobody waits for one of them alone.
-const PATIENCE: Duration = Duration::from_secs(1);
+const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a reader waits for what the leader has.
 const NEWEST_WITHIN: Duration = Duration::from_millis(250);
 /// Pause before a leader that is being replaced is looked for again.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What leaders said, by partition; those that they do not lead are missing.
 type Said = BTreeMap<TopicPartition, Watermarks>;
@@ -137,7 +137,7 @@ impl Ends {
         if leader == self.me {
             return self.held_here(partition, |role| role == Role::Leader);
         }
-        self.ask(leader, &[partition], PATIENCE).await.ok()?.remove(&partition)
+        self.ask(leader, &[partition], WAIT_MAX).await.ok()?.remove(&partition)
     }
 
     fn held_here(&self, partition: TopicPartition, fits: impl Fn(Role) -> bool) -> Option<Watermarks> {
@@ -186,7 +186,7 @@ impl Ends {
         }
         let asked =
             elsewhere.iter().flat_map(|(leader, all)| all.chunks(ASKED_MAX).map(move |some| (*leader, some)));
-        let said = join_all(asked.map(|(leader, some)| self.ask(leader, some, PATIENCE))).await;
+        let said = join_all(asked.map(|(leader, some)| self.ask(leader, some, WAIT_MAX))).await;
         known.extend(said.into_iter().flatten().flatten());
         known.into_iter().map(|(partition, found)| (partition, found.visible())).collect()
     }
@@ -226,7 +226,7 @@ impl Ends {
             }
             tokio::select! {
                 changed = images.changed() => changed.ok()?,
-                () = tokio::time::sleep(LOOK_AGAIN) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         };
         view.wait_for(|seen| seen.high_watermark >= end || seen.role == Role::Offline).await.ok()?;

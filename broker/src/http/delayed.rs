@@ -8,8 +8,8 @@ use crate::service::error::ServiceResult;
 use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
-use pubsub_core::later::listing::Cursor;
-use pubsub_core::limits::LATER_LIST_MAX;
+use pubsub_core::delay::listing::Cursor;
+use pubsub_core::limits::DELAY_LIST_MAX;
 use pubsub_core::wire::delayed::{DelayedCancelled, DelayedList};
 use pubsub_core::wire::error::Problem;
 
@@ -35,7 +35,7 @@ pub(crate) async fn list_delayed(
     call: Call,
 ) -> ServiceResult<Response> {
     let mut query = call.query();
-    let limit = query.number("limit", 0, LATER_LIST_MAX).unwrap_or(LIMIT_DEFAULT);
+    let limit = query.number("limit", 0, DELAY_LIST_MAX).unwrap_or(LIMIT_DEFAULT);
     let from = query.text("after").map_or(Ok(Cursor::START), str::parse::<Cursor>);
     if let Err(error) = from {
         query.fault("value_error", "after", error.to_string());

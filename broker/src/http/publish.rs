@@ -150,7 +150,7 @@ pub(crate) async fn publish(
     at.allow_kafka_form(&body).await?;
     let body = at.traced_body(body);
     if let Some(schedule) = wanted.schedule {
-        return Box::pin(at.later(body, schedule)).await;
+        return Box::pin(at.publish_delayed(body, schedule)).await;
     }
     // The boxes keep this future small: it is copied several times for each request.
     match body {

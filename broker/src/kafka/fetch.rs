@@ -23,16 +23,16 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A partition that may be read, or why not.
-pub(crate) type Place = Result<(Topic, TopicPartition), Code>;
+pub(crate) type ResolvedPartition = Result<(Topic, TopicPartition), Code>;
 
-pub(super) fn place_in(topic: crate::service::error::ServiceResult<Topic>, index: i32) -> Place {
+pub(super) fn place_in(topic: crate::service::error::ServiceResult<Topic>, index: i32) -> ResolvedPartition {
     let topic = topic.map_err(|error| topic_code(&error))?;
     let at = u32::try_from(index).ok().and_then(|index| topic.partition(index).ok());
     Ok((topic, at.ok_or(Code::UnknownTopicOrPartition)?))
 }
 
 impl Conversation {
-    pub(super) fn place(&self, name: &str, index: i32) -> Place {
+    pub(super) fn place(&self, name: &str, index: i32) -> ResolvedPartition {
         place_in(self.kafka.service.topic_to_read(&self.cx, name), index)
     }
 

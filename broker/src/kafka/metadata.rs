@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 /// How long after its start a broker waits to learn the other brokers' addresses.
 const LEARN_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Kafka's ACL operations, as bits of the authorized operations.
 const READ: i32 = 1 << 3;
@@ -69,7 +69,7 @@ impl Kafka {
     /// broker cannot fail over.
     pub(super) async fn know_all(&self) {
         while self.started.elapsed() < LEARN_WITHIN && !self.knows_all() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -1,6 +1,6 @@
 //! `ListOffsets` and `OffsetForLeaderEpoch`: where partitions, times and leader epochs begin and end.
 
-use super::fetch::{Place, check_epoch, epoch_number, place_in};
+use super::fetch::{ResolvedPartition, check_epoch, epoch_number, place_in};
 use super::{Begun, Conversation, deferred, each, topic_code};
 use crate::service::Service;
 use crate::service::context::Context;
@@ -21,7 +21,7 @@ impl Conversation {
         let wanted = each(wanted, |name, index, epochs| (self.place(name, index), epochs));
         let ((service, cx), only_here) = (self.caller(), self.kafka.outside.is_none());
         Ok(deferred(async move {
-            let end = async |place: Place, (current, epoch): (i32, i32)| {
+            let end = async |place: ResolvedPartition, (current, epoch): (i32, i32)| {
                 let view = leader_view(&service, &cx, place, current, only_here).await?;
                 let Ok(epoch) = u32::try_from(epoch).map(LeaderEpoch) else { return Ok(None) };
                 // Nothing fences a former leader on the external port, and its "unknown epoch" would reset the client's offset.
@@ -70,7 +70,7 @@ impl Conversation {
 pub(crate) async fn listed(
     service: &Service,
     cx: &Context,
-    place: Place,
+    place: ResolvedPartition,
     (asked, v): (ListOffset, i16),
     only_here: bool,
 ) -> Listed {
@@ -125,7 +125,7 @@ async fn look_up(
 async fn leader_view(
     service: &Service,
     cx: &Context,
-    place: Place,
+    place: ResolvedPartition,
     expected_epoch: i32,
     only_here: bool,
 ) -> Result<LeaderView, Code> {

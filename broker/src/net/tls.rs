@@ -20,7 +20,7 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
 /// How often the files are looked at: whoever renews certificates does so days before they end.
-const LOOKED_AT_EVERY: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// What a client that wants encryption is told where there is none. Clients then say that the port speaks no TLS.
 const NO_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 
@@ -98,12 +98,12 @@ impl Certificate {
         loop {
             tokio::select! {
                 () = cancel.cancelled() => return Ok(()),
-                () = tokio::time::sleep(LOOKED_AT_EVERY) => self.look(),
+                () = tokio::time::sleep(RELOAD_INTERVAL) => self.reload_if_changed(),
             }
         }
     }
 
-    fn look(&mut self) {
+    fn reload_if_changed(&mut self) {
         let fresh = match read(&self.directory) {
             Ok(fresh) if fresh == self.seen => return,
             Ok(fresh) => fresh,

@@ -1,7 +1,7 @@
 //! The other end of a link: requests are worked on side by side, and answered as they are done.
 
 use crate::cluster::broker::Broker;
-use crate::cluster::groups::look::found_here;
+use crate::cluster::groups::peek::found_here;
 use crate::compat::{self, tunnel::PassedOn};
 use crate::net::connection::Connection;
 use crate::net::tls::Socket;
@@ -166,8 +166,8 @@ impl Accepted {
             }
             Kind::Look if refused => serde_json::to_vec(&None::<Found>)?,
             Kind::Look => {
-                let (look, inner) = (serde_json::from_slice(&body)?, &broker.inner);
-                serde_json::to_vec(&found_here(&inner.replicas, &inner.store, broker.image(), &look).await)?
+                let (peek, inner) = (serde_json::from_slice(&body)?, &broker.inner);
+                serde_json::to_vec(&found_here(&inner.replicas, &inner.store, broker.image(), &peek).await)?
             }
             Kind::Delayed if refused => serde_json::to_vec(&None::<usize>)?,
             Kind::Delayed => {

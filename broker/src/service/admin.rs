@@ -152,7 +152,7 @@ impl Service {
         if let Some(level) = changes.iter().filter_map(|change| self.level_for(change)).max() {
             self.await_level(level, deadline).await;
         }
-        let patience =
+        let retry_until =
             if cx.is_forwarded() { deadline.min(Instant::now() + FORWARDED_WAIT) } else { deadline };
         let mut perhaps = false;
         loop {
@@ -180,7 +180,7 @@ impl Service {
                 },
                 Err(error) => error,
             };
-            if !is_transient(&failed) || Instant::now() + RETRY_PAUSE >= patience {
+            if !is_transient(&failed) || Instant::now() + RETRY_PAUSE >= retry_until {
                 return Err(if perhaps { unknown(failed) } else { failed });
             }
             tokio::time::sleep(RETRY_PAUSE).await;

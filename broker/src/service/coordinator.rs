@@ -129,14 +129,17 @@ fn told(error: &GroupError, perhaps_done: bool) -> ServiceError {
 }
 
 /// Returns the deadline of a request to a coordinator.
-pub(super) fn patience() -> Instant {
+pub(super) fn coordinator_deadline() -> Instant {
     Instant::now() + Duration::from_millis(PUBLISH_TIMEOUT_MS_DEFAULT)
 }
 
 impl Service {
     /// Asks a group's coordinator for its state.
     pub(super) async fn describe_group(&self, group: &GroupId) -> ServiceResult<GroupDescription> {
-        match self.group(GroupRequest::Describe { group: group.clone(), details: false }, patience()).await? {
+        match self
+            .group(GroupRequest::Describe { group: group.clone(), details: false }, coordinator_deadline())
+            .await?
+        {
             GroupReply::Described(description) => Ok(description),
             _ => Err(unexpected_reply()),
         }
@@ -152,7 +155,7 @@ impl Service {
     ) -> ServiceResult<()> {
         let (service, cx, group) = (self.clone(), cx.clone(), group.clone());
         let task = tokio::spawn(async move {
-            let reply = service.group(request, patience()).await;
+            let reply = service.group(request, coordinator_deadline()).await;
             cx.audit(action, group.as_str(), reply.as_ref().err());
             reply
         });

@@ -3,7 +3,7 @@
 //! The leader of a partition decides whether it appends. This search comes first because the earlier request may have gone to
 //! other partitions: with other record keys, with or without a delay, or before partitions were added.
 
-use crate::cluster::delayed::later_topic;
+use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, key_reused, topic_not_found, unavailable};
@@ -70,7 +70,8 @@ impl Service {
         loop {
             let image = self.image().await?;
             let entry = image.topics.get(&topic.id).ok_or_else(|| topic_not_found(topic.name.as_str()))?;
-            let delays = image.topic_by_name(later_topic()).map_or(&[][..], |(_, it)| &it.partitions[..]);
+            let delays =
+                image.topic_by_name(delay_topic_name()).map_or(&[][..], |(_, it)| &it.partitions[..]);
             if let ([only], false) = (&entry.partitions[..], is_delayed)
                 && only.leader.is_some_and(|leader| delays.iter().all(|other| other.isr.contains(&leader)))
             {

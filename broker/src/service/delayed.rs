@@ -13,10 +13,10 @@ use crate::service::topics::Topic;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use leader::{TASK_WAIT, no_leader, unconfirmed};
+use pubsub_core::delay::listing::{Cursor, DelayedQuery, Found, Plan, Summary, plan};
+use pubsub_core::delay::{CANCEL_LEVEL, Cancelled};
 use pubsub_core::ids::{TopicId, TopicPartition};
-use pubsub_core::later::listing::{Cursor, DelayedQuery, Found, Plan, Summary, plan};
-use pubsub_core::later::{CANCEL_LEVEL, Cancelled};
-use pubsub_core::limits::{LATER_TOPIC, POLL_BYTES_MAX};
+use pubsub_core::limits::{DELAY_TOPIC, POLL_BYTES_MAX};
 use pubsub_core::peer::Request;
 use pubsub_core::quota::Rate;
 use pubsub_core::record::{Batch, Record};
@@ -220,7 +220,7 @@ impl Service {
 
     /// Returns the partitions of the internal topic, in order; none if the controller confirms that it does not exist.
     async fn delay_sources(&self) -> ServiceResult<Vec<TopicPartition>> {
-        match self.topic(&SYSTEM, LATER_TOPIC).await {
+        match self.topic(&SYSTEM, DELAY_TOPIC).await {
             Ok(topic) => (0..topic.partitions()).map(|partition| topic.partition(partition)).collect(),
             Err(error) if error.code() == ErrorCode::TopicNotFound => Ok(Vec::new()),
             Err(error) => Err(error),

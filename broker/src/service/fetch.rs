@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a reader looks for a replica that serves it.
-pub(crate) const PATIENCE: Duration = Duration::from_millis(1_000);
+pub(crate) const WAIT_MAX: Duration = Duration::from_millis(1_000);
 /// What the network may add to another broker's wait.
 const NETWORK_GRACE: Duration = Duration::from_millis(1_000);
 /// The same for records from a replica that has just responded: they may queue behind megabytes for other readers.
@@ -92,7 +92,7 @@ pub(crate) struct Reading<'a> {
     /// Whether the reader gets the batches themselves, so that nothing of them is left for its next request.
     pub(crate) whole_batches: bool,
     /// How long replicas are looked for, even past the wait for records.
-    pub(crate) patience: Duration,
+    pub(crate) retry_for: Duration,
 }
 
 impl<'a> Reading<'a> {
@@ -104,7 +104,7 @@ impl<'a> Reading<'a> {
             exact: false,
             records_max: 1,
             whole_batches: false,
-            patience: PATIENCE,
+            retry_for: WAIT_MAX,
             ..Self::exact(service, &[], cx)
         }
     }
@@ -125,7 +125,7 @@ impl<'a> Reading<'a> {
             records_max: u32::MAX,
             bytes_max: 1,
             whole_batches: true,
-            patience: Duration::ZERO,
+            retry_for: Duration::ZERO,
         }
     }
 

@@ -5,7 +5,7 @@ pub(crate) mod reset;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{Identity, instance, patience, reader, unexpected_reply};
+use crate::service::coordinator::{Identity, coordinator_deadline, instance, reader, unexpected_reply};
 use crate::service::dead_letters::work_status;
 use crate::service::error::{ServiceError, ServiceResult, group as group_error, past_the_end};
 use crate::service::topics::Topic;
@@ -36,7 +36,7 @@ pub(crate) async fn subscribe(
     let who = Identity { reader, consumer: request.consumer_id, instance, member_epoch: None };
     let join = who.join(&topic, request.standby, anew, held);
     let GroupReply::Joined { member_epoch, partitions, positioned, session_timeout_ms, .. } =
-        cx.with_own_offsets(join, |join| service.group(join, patience())).await?
+        cx.with_own_offsets(join, |join| service.group(join, coordinator_deadline())).await?
     else {
         return Err(unexpected_reply());
     };
@@ -86,7 +86,9 @@ pub(crate) async fn unsubscribe(
         topic: Some(topic.id),
         member_epoch: request.member_epoch,
     };
-    let GroupReply::Done = service.group(leave, patience()).await? else { return Err(unexpected_reply()) };
+    let GroupReply::Done = service.group(leave, coordinator_deadline()).await? else {
+        return Err(unexpected_reply());
+    };
     let topic = topic.name.to_string();
     Ok(Unsubscribed { topic, group_id: request.group_id.into(), replica_id: service.id })
 }
@@ -128,7 +130,7 @@ pub(crate) async fn commit(
         transaction: None,
     };
     let GroupReply::Committed { offset: committed } =
-        cx.with_own_offsets(commit, |commit| service.group(commit, patience())).await?
+        cx.with_own_offsets(commit, |commit| service.group(commit, coordinator_deadline())).await?
     else {
         return Err(unexpected_reply());
     };
@@ -192,7 +194,9 @@ pub(crate) fn group_id(text: String) -> ServiceResult<GroupId> {
 
 /// Lists the groups that the caller may describe.
 pub(crate) async fn list(service: &Service, cx: &Context) -> ServiceResult<GroupList> {
-    let GroupReply::Listed { mut groups, .. } = service.group(GroupRequest::List, patience()).await? else {
+    let GroupReply::Listed { mut groups, .. } =
+        service.group(GroupRequest::List, coordinator_deadline()).await?
+    else {
         return Err(unexpected_reply());
     };
     groups.retain(|group| cx.lists_group(group.as_str()));

@@ -11,7 +11,7 @@ use crate::cluster::groups::coordinator;
 use crate::cluster::groups::members::ask;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::patience;
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceError;
 use crate::service::topics::Topic;
 use pubsub_core::group::classic::{Assignment, MemberError, MemberId, Options, Reply, Request, Subscribed};
@@ -120,7 +120,7 @@ impl Service {
 
     /// As [`Service::has_kafka_groups`], and waits a moment in a new cluster.
     pub(crate) async fn await_kafka_groups(&self) -> bool {
-        self.await_level(KAFKA_GROUPS_LEVEL, patience()).await
+        self.await_level(KAFKA_GROUPS_LEVEL, coordinator_deadline()).await
     }
 
     /// Sends an operation that needs the permission to use the group.

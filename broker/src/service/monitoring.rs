@@ -199,11 +199,11 @@ impl Monitor<'_> {
             return leases;
         };
         let Some(image) = self.0.broker.image() else { return leases };
-        let looks = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
+        let queries = groups.into_iter().take(GROUPS_SHOWN_MAX).map(async |group: GroupId| {
             let request = GroupRequest::Describe { group: group.clone(), details: false };
             (group, self.0.broker.group(request, until).await)
         });
-        for (group, outcome) in futures::future::join_all(looks).await {
+        for (group, outcome) in futures::future::join_all(queries).await {
             let Ok(GroupReply::Described(description)) = outcome else { continue };
             for member in &description.members {
                 let ends = now + Duration::from_millis(member.expires_in_ms).as_secs_f64();
@@ -265,7 +265,7 @@ fn show_lags(broker: &Broker) {
 fn show_state(broker: &Broker) {
     let (metrics, status) = (&broker.inner.metrics, broker.status());
     metrics.controller_epoch.set(gauge(status.epoch.0));
-    metrics.later_waiting.set(gauge(broker.inner.delayed.waiting()));
+    metrics.delayed_waiting.set(gauge(broker.inner.delayed.waiting()));
     metrics.is_controller.set(i64::from(status.leading));
     metrics.registered.set(i64::from(status.registered));
     let views = broker.inner.replicas.views();

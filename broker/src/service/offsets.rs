@@ -4,7 +4,7 @@ use crate::cluster::time_search::first_since;
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
 use crate::service::error::{ServiceResult, topic_not_found, unreadable};
-use crate::service::fetch::{Cursor, PATIENCE, Reading, candidates, nobody};
+use crate::service::fetch::{Cursor, Reading, WAIT_MAX, candidates, nobody};
 use crate::service::topics::Topic;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use pubsub_core::isolation::Isolation;
@@ -115,7 +115,7 @@ impl Service {
             return Ok(offset);
         }
         let tp = TopicPartition { topic: topic.id, partition };
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + WAIT_MAX;
         loop {
             if start != Start::Earliest && self.is_stale(tp) {
                 return Err(self.cut_off().partition(partition));

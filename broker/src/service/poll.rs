@@ -142,7 +142,7 @@ impl Poll<'_> {
     /// Returns where the reader stands, and takes or renews a group's membership on the way.
     async fn cursors(&self, deadline: Instant) -> ServiceResult<Vec<Cursor>> {
         let join = self.wanted.who.join(self.topic, false, false, None);
-        let patience = deadline.max(Instant::now() + COORDINATOR_WAIT);
+        let retry_until = deadline.max(Instant::now() + COORDINATOR_WAIT);
         let given = self.wanted.from.all.is_some() && !matches!(self.wanted.who.reader, Reader::Group(_));
         let reply = if self.wanted.who.reader == Reader::Anonymous && self.service.has_lost_coordinators() {
             // It has no committed offsets to look up.
@@ -158,7 +158,7 @@ impl Poll<'_> {
                 reply => Some(reply?),
             }
         } else {
-            Some(self.reading.cx.with_own_offsets(join, |join| self.service.group(join, patience)).await?)
+            Some(self.reading.cx.with_own_offsets(join, |join| self.service.group(join, retry_until)).await?)
         };
         let partitions = match reply {
             Some(GroupReply::Joined { partitions, .. }) => partitions,

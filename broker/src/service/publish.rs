@@ -112,7 +112,7 @@ impl Append<'_> {
                 refused
             };
             perhaps |= unsure;
-            let patience = match (code, self.cx.is_forwarded()) {
+            let retry_for = match (code, self.cx.is_forwarded()) {
                 (ErrorCode::NotEnoughReplicas, _) => REPLICAS_WAIT,
                 (_, true) => FORWARDED_WAIT,
                 (ErrorCode::StorageFull, false) => FULL_LEADER_WAIT,
@@ -121,7 +121,7 @@ impl Append<'_> {
             let left = self.deadline.saturating_duration_since(Instant::now());
             let again = worth_retrying(&refused, is_repeatable(&batch, started.elapsed() + RETRY_PAUSE))
                 || (code == ErrorCode::StorageFull && self.has_follower_with_space(&image, tp));
-            if !again || is_cut_off || left <= RETRY_PAUSE || started.elapsed() + RETRY_PAUSE > patience {
+            if !again || is_cut_off || left <= RETRY_PAUSE || started.elapsed() + RETRY_PAUSE > retry_for {
                 return Err(refused);
             }
             let newer = Instant::now() + RETRY_PAUSE;

@@ -7,7 +7,7 @@ mod source;
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{patience, unexpected_reply};
+use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult};
 use crate::service::topics::Topic;
 use cursor::Position;
@@ -254,7 +254,7 @@ impl Redrive<'_> {
             service.admit_publish(cx, topic.name.as_str(), bytes)?;
         }
         // The request that closes an intent counts its dead letters, so concurrent redrives add up to their number.
-        let deadline = patience();
+        let deadline = coordinator_deadline();
         loop {
             cx.may_publish(topic.name.as_str())?;
             let intent = match self.source.ask(Operation::Begin(plan.clone())).await? {

@@ -2,7 +2,7 @@
 
 mod auto_create;
 
-use crate::cluster::delayed::later_topic;
+use crate::cluster::delayed::delay_topic_name;
 use crate::service::Service;
 use crate::service::context::{Context, Routing};
 use crate::service::error::{ServiceError, ServiceResult, partition_not_found, topic_not_found, unavailable};
@@ -190,8 +190,8 @@ impl Service {
     /// # Errors
     /// 503 if the cluster has not created it in time.
     pub(crate) async fn delay_topic(&self, until: Instant) -> ServiceResult<(Topic, At)> {
-        let image = self.image_where(until, |image| image.topic_by_name(later_topic()).is_some()).await;
-        let found = image.and_then(|image| Some((Topic::named(&image, later_topic())?, image.at)));
+        let image = self.image_where(until, |image| image.topic_by_name(delay_topic_name()).is_some()).await;
+        let found = image.and_then(|image| Some((Topic::named(&image, delay_topic_name())?, image.at)));
         found.ok_or_else(|| {
             unavailable(
                 "the cluster has not yet created its internal topic for delayed \

@@ -7,7 +7,7 @@ mod producers;
 use crate::cluster::groups::members::ask_with;
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::patience;
+use crate::service::coordinator::coordinator_deadline;
 use crate::service::error::ServiceResult;
 use crate::service::members::{Member, Refused, authorized_group, forbidden_as};
 use pubsub_core::group::kafka::Annotation;
@@ -54,7 +54,7 @@ impl Service {
     /// As [`Service::has_transactions`], and waits a moment in a new cluster.
     pub(crate) async fn await_transactions(&self) -> bool {
         static LOGGED: Once = Once::new();
-        let is_enabled = self.await_level(TRANSACTIONS_LEVEL, patience()).await;
+        let is_enabled = self.await_level(TRANSACTIONS_LEVEL, coordinator_deadline()).await;
         if !is_enabled {
             // Clients retry without showing the cause.
             LOGGED.call_once(|| tracing::warn!(needs_feature_level = TRANSACTIONS_LEVEL, "{NOT_ENABLED}"));

@@ -30,7 +30,7 @@ pub(super) struct LogKeeper {
     /// readers that overlap may never be.
     reset_at: i64,
     /// The same, while somebody reads for long.
-    patient_until: i64,
+    waits_until: i64,
     /// Bytes of records that were added since the last checkpoint.
     added: u64,
     checkpointed: Option<Instant>,
@@ -39,12 +39,12 @@ pub(super) struct LogKeeper {
 impl LogKeeper {
     /// Of `pubsub.sqlite`: 8 and 16 MiB, to which one transaction may come.
     pub(super) const fn of_records() -> Self {
-        Self { move_at: 1_000, reset_at: 2_000, patient_until: 0, added: 0, checkpointed: None }
+        Self { move_at: 1_000, reset_at: 2_000, waits_until: 0, added: 0, checkpointed: None }
     }
 
     /// Of `meta.sqlite`. It grows early, while there is room: on a full disk its log can then be begun anew.
     pub(super) const fn of_promises() -> Self {
-        Self { move_at: 100, reset_at: 400, patient_until: 0, added: 0, checkpointed: None }
+        Self { move_at: 100, reset_at: 400, waits_until: 0, added: 0, checkpointed: None }
     }
 
     /// Counts bytes of records that a commit has added.
@@ -63,15 +63,15 @@ impl LogKeeper {
     pub(super) fn after_commit(&mut self, connection: &Connection) -> rusqlite::Result<()> {
         let pages = checkpoint(connection, "NOOP")?.pages;
         if pages < self.move_at {
-            self.patient_until = 0;
+            self.waits_until = 0;
             if !self.is_due_early(Instant::now()) {
                 return Ok(());
             }
         }
-        if pages < self.reset_at.max(self.patient_until) {
+        if pages < self.reset_at.max(self.waits_until) {
             checkpoint(connection, "PASSIVE")?;
-        } else if !begin_anew(connection)? {
-            self.patient_until = pages + self.reset_at;
+        } else if !restart_log(connection)? {
+            self.waits_until = pages + self.reset_at;
             tracing::warn!(
                 pages,
                 "the write-ahead log is growing, because the disk is full or another program is reading the file"
@@ -86,7 +86,7 @@ impl LogKeeper {
 ///
 /// # Errors
 /// As [`LogKeeper::after_commit`].
-pub(super) fn begin_anew(connection: &Connection) -> rusqlite::Result<bool> {
+pub(super) fn restart_log(connection: &Connection) -> rusqlite::Result<bool> {
     whole(connection, "RESTART")
 }
 

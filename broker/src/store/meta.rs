@@ -172,7 +172,7 @@ impl MetaStore {
     /// grow: many promises then need no more room than one.
     fn reuse_log(&self) -> Result<(), StoreError> {
         for file in &self.files {
-            if !checkpoint::begin_anew(&file.connection)? {
+            if !checkpoint::restart_log(&file.connection)? {
                 tracing::debug!("the write-ahead log of the election state could not be reset");
             }
         }

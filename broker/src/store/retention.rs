@@ -36,7 +36,7 @@ pub(crate) struct Expired {
 }
 
 /// A look from a log's start on for the first batch that stays.
-struct Look {
+struct Scan {
     kept: Kept,
     log_start: Offset,
     log_end: Offset,
@@ -46,7 +46,7 @@ struct Look {
     found: Expired,
 }
 
-impl Look {
+impl Scan {
     fn new(log: &Log, kept: Kept) -> Self {
         let (log_start, log_end) = (log.part.log_start, log.part.log_end);
         Self { kept, log_start, log_end, bytes: log.bytes(), steps: 0, found: Expired::default() }
@@ -105,9 +105,9 @@ pub(super) fn expired_in_head(shared: &Shared, partition: TopicPartition, kept: 
     let logs = shared.logs();
     let Some(log) = logs.get(&partition) else { return Some(Expired::default()) };
     (log.part.bytes == 0).then(|| {
-        let mut look = Look::new(log, kept);
-        log.rows.iter().all(|stored| look.batch(&stored.row));
-        look.found
+        let mut scan = Scan::new(log, kept);
+        log.rows.iter().all(|stored| scan.batch(&stored.row));
+        scan.found
     })
 }
 
@@ -126,7 +126,7 @@ pub(super) fn expired(
     // Batches that were flushed since that state are not counted, which errs on the side of keeping.
     let continues =
         |log: &&Log| log.part.id == part.id && log.head_start() <= extents_end.max(log.part.log_start);
-    let mut look = {
+    let mut scan = {
         let logs = shared.logs();
         let (Some(log), Some(extent_bytes)) =
             (logs.get(&partition).filter(|log| log.part.id == part.id), extent_bytes)
@@ -135,32 +135,32 @@ pub(super) fn expired(
         };
         let moved: u64 = log.rows.range(..head_first(log)).map(|stored| stored.row.bytes).sum();
         // An outdated row has a valid checksum, so memory limits it.
-        Look {
+        Scan {
             bytes: extent_bytes.min(log.part.bytes + moved) + log.head_bytes - moved,
-            ..Look::new(log, kept)
+            ..Scan::new(log, kept)
         }
     };
     let mut at = 0;
-    while !look.is_over()
+    while !scan.is_over()
         && let Some(extent) = catalog::extent_at(&sql, part.id, at)?
     {
-        extent.verify_follows(at.max(look.log_start))?;
-        if !look.extent(&extent) {
+        extent.verify_follows(at.max(scan.log_start))?;
+        if !scan.extent(&extent) {
             shared
                 .segments
-                .walk(partition, &extent, (0..extent.end, Columns::Header), |row| look.batch(&row))?;
+                .walk(partition, &extent, (0..extent.end, Columns::Header), |row| scan.batch(&row))?;
             // Only a batch itself proves the columns that it was judged by.
-            shared.verify_batches(partition, &extent, look.log_start..look.found.to.unwrap_or(0))?;
+            shared.verify_batches(partition, &extent, scan.log_start..scan.found.to.unwrap_or(0))?;
         }
         at = extent.end;
     }
     match shared.logs().get(&partition) {
         Some(log) if log.part.id != part.id => return Ok(Expired::default()),
-        Some(log) if !continues(&log) => look.found.oldest_ms = None,
-        Some(log) if !look.is_over() => {
-            log.rows.range(head_first(log)..).all(|stored| look.batch(&stored.row));
+        Some(log) if !continues(&log) => scan.found.oldest_ms = None,
+        Some(log) if !scan.is_over() => {
+            log.rows.range(head_first(log)..).all(|stored| scan.batch(&stored.row));
         }
         _ => {}
     }
-    Ok(look.found)
+    Ok(scan.found)
 }

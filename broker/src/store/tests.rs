@@ -38,7 +38,7 @@ const C: TopicPartition = TopicPartition { topic: TopicId(Uuid::from_u128(0xc)),
 const SMALL: u64 = 128 << 10;
 const KEY_1: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const KEY_2: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_MAX: Duration = Duration::from_secs(20);
 
 fn key(text: &str) -> StorageKey {
     StorageKey::try_from(text).unwrap()
@@ -165,7 +165,7 @@ async fn write(store: &Store, writes: Vec<ReplicaWrite>) -> Result<(), Arc<Store
 
 async fn close(opened: Opened) {
     drop(opened.meta);
-    opened.store.close(PATIENCE).await.unwrap();
+    opened.store.close(WAIT_MAX).await.unwrap();
 }
 
 fn spans(batches: &[Batch]) -> Vec<(Offset, Offset)> {

@@ -132,11 +132,11 @@ pub(crate) fn take(paths: &Paths) -> Result<VolumeLock, OpenError> {
     for parent in paths.dir.ancestors().skip(1).take(missing) {
         sync_directory(&Path::new(".").join(parent)).map_err(io("sync", parent))?;
     }
-    let look = |errno: rustix::io::Errno| io("look at", &paths.dir)(errno.into());
-    let file_system = rustix::fs::statfs(&paths.dir).map_err(look)?;
+    let stat_failed = |errno: rustix::io::Errno| io("look at", &paths.dir)(errno.into());
+    let file_system = rustix::fs::statfs(&paths.dir).map_err(stat_failed)?;
     let magic = i128::from(file_system.f_type);
     let kind = if magic & 0xffff_ffff == FUSE {
-        let device = rustix::fs::stat(&paths.dir).map_err(look)?.st_dev;
+        let device = rustix::fs::stat(&paths.dir).map_err(stat_failed)?.st_dev;
         // Where the mounts are not told, such a file system is taken like a local one.
         let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
         network_fuse(&mounts, &format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)))

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failed attempt, a log waits for this many times its duration.
 const RETRY_PAUSE_FACTOR: u32 = 20;
 /// Bytes of a log that are gone through in one go; publishers' writes get in between.
@@ -30,7 +30,7 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
     let rounds = async {
         let (mut due, mut paused) = (HashMap::new(), HashMap::new());
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             let logs = compacted(&broker);
             due.retain(|partition, (timing, _)| logs.get(partition) == Some(timing));
             paused.retain(|_, until| Instant::now() < *until);

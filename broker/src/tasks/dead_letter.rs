@@ -1,13 +1,13 @@
 //! Records that were given up: each is copied to the topic of its kind, with the reason, before it counts as finished.
 
 use crate::cluster::broker::Broker;
-use crate::cluster::groups::Grave;
+use crate::cluster::groups::DeadLetterJob;
 use crate::service::Service;
 use crate::service::context::SYSTEM;
 use crate::service::dead_letters::authorize;
 use crate::service::dead_letters::letters;
 use crate::service::error::{ServiceResult, unavailable};
-use crate::service::fetch::{Cursor, PATIENCE, Reading};
+use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::topics::Topic;
 use crate::tasks::repair::stored_at;
 use futures::StreamExt;
@@ -16,7 +16,7 @@ use pubsub_core::group::work::dead_letters::{
     ATTEMPTS_HEADER, COMPACTED_HEADER, DESTINATION_HEADER, GROUP_HEADER, ID_HEADER, OFFSET_HEADER,
     PARTITION_HEADER, PUBLISHED_HEADER, REASON_HEADER, TOPIC_HEADER, is_dead_letter_in,
 };
-use pubsub_core::group::work::{Burial, Hopeless};
+use pubsub_core::group::work::{DeadLetter, DeadLetterOutcome};
 use pubsub_core::ids::{BrokerId, Offset, TopicName, TopicPartition};
 use pubsub_core::record::{Batch, BatchBuilder, KafkaForm, LARGE_RECORD_LEVEL, Record, ValueKind};
 use serde_json::{Map, Value};
@@ -38,61 +38,61 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// None: what fails is tried again.
 pub(crate) async fn run(
     service: Service,
-    mut graves: mpsc::Receiver<Grave>,
+    mut dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
     cancel: CancellationToken,
 ) -> anyhow::Result<()> {
-    let graves = futures::stream::poll_fn(move |context| graves.poll_recv(context));
-    let burials = graves.for_each_concurrent(AT_ONCE, |grave| dig(service.clone(), grave));
-    cancel.run_until_cancelled(burials).await;
+    let dead_letter_jobs = futures::stream::poll_fn(move |context| dead_letter_jobs.poll_recv(context));
+    let copies = dead_letter_jobs.for_each_concurrent(AT_ONCE, |job| run_job(service.clone(), job));
+    cancel.run_until_cancelled(copies).await;
     Ok(())
 }
 
-async fn dig(service: Service, Grave { hopeless, reply }: Grave) {
-    let burial = bury(&service, &hopeless).await.unwrap_or_else(|error| {
-        let Hopeless { group, place, offset, .. } = &hopeless;
+async fn run_job(service: Service, DeadLetterJob { dead_letter, reply }: DeadLetterJob) {
+    let outcome = write_dead_letter(&service, &dead_letter).await.unwrap_or_else(|error| {
+        let DeadLetter { group, place, offset, .. } = &dead_letter;
         tracing::warn!(%group, %place, offset, %error, "a record could not be dead-lettered yet");
-        Burial::Later
+        DeadLetterOutcome::Later
     });
     // The coordinator changed: its successor asks again.
-    let _ = reply.send(burial);
+    let _ = reply.send(outcome);
 }
 
-async fn bury(service: &Service, hopeless: &Hopeless) -> ServiceResult<Burial> {
-    let Hopeless { group, place, offset, attempts, .. } = hopeless;
+async fn write_dead_letter(service: &Service, dead_letter: &DeadLetter) -> ServiceResult<DeadLetterOutcome> {
+    let DeadLetter { group, place, offset, attempts, .. } = dead_letter;
     let image = service.image().await?;
-    let Some(topic) = Topic::of(&image, place.topic) else { return Ok(Burial::Gone) };
+    let Some(topic) = Topic::of(&image, place.topic) else { return Ok(DeadLetterOutcome::Gone) };
     let _admitted = service.memory.admit_copy(&topic.entry.config).await;
     let reading = Reading { newest: false, ..Reading::of(service, &topic, &SYSTEM) };
     let cursor = Cursor::new(*place, *offset);
-    let page = reading.page(cursor, Instant::now() + PATIENCE).await?;
+    let page = reading.page(cursor, Instant::now() + WAIT_MAX).await?;
     let copy = match page.records().next().filter(|record| record.offset == *offset) {
         Some(record) => {
             let form = kafka_form(service.cluster_layer(), page.replica, *place, *offset).await?;
-            copy(hopeless, &topic.name, &record, form.as_ref(), service.reaches(LARGE_RECORD_LEVEL))
+            copy(dead_letter, &topic.name, &record, form.as_ref(), service.reaches(LARGE_RECORD_LEVEL))
         }
-        None if page.from == *offset && page.is_empty() => return Ok(Burial::Later),
+        None if page.from == *offset && page.is_empty() => return Ok(DeadLetterOutcome::Later),
         // Below the log's start it was retention that removed the record.
         None if topic.entry.config.compact && *offset >= page.log_start => {
-            notice(hopeless, &topic.name, key_at(&reading, hopeless).await)
+            notice(dead_letter, &topic.name, key_at(&reading, dead_letter).await)
         }
-        None => return Ok(Burial::Gone),
+        None => return Ok(DeadLetterOutcome::Gone),
     };
     let Some(copy) = copy else {
-        return Ok(if hopeless.by_worker { Burial::Done } else { Burial::Never });
+        return Ok(if dead_letter.by_worker { DeadLetterOutcome::Done } else { DeadLetterOutcome::Never });
     };
-    let Hopeless { to, principal, .. } = hopeless;
+    let DeadLetter { to, principal, .. } = dead_letter;
     if authorize(service, &topic.name, group, to.as_ref(), principal.as_ref()).is_err() {
         // The job stays open, and the description of its group says why.
-        return Ok(Burial::Later);
+        return Ok(DeadLetterOutcome::Later);
     }
-    let dead = letters(service, &topic, hopeless.to.as_ref()).await?;
+    let dead = letters(service, &topic, dead_letter.to.as_ref()).await?;
     if service.dead_letter_limit(dead.name.as_str()).is_some() {
-        return Ok(Burial::Later);
+        return Ok(DeadLetterOutcome::Later);
     }
     let partition = place.partition % dead.partitions().max(1);
     service.append_internal(&dead, partition, copy, TIMEOUT).await?;
     tracing::info!(%group, %place, offset, attempts,  to = %dead.name, "a record was dead-lettered");
-    Ok(Burial::Done)
+    Ok(DeadLetterOutcome::Done)
 }
 
 /// Returns what Kafka clients see of a record beyond its plain form, from a replica that has committed it; `None` unless a Kafka
@@ -121,7 +121,7 @@ async fn kafka_form(
 
 /// Returns a record with its story in its headers; `None` if it is in its dead-letter topic already.
 fn copy(
-    hopeless: &Hopeless,
+    dead_letter: &DeadLetter,
     topic: &TopicName,
     record: &Record<'_>,
     form: Option<&KafkaForm>,
@@ -132,29 +132,29 @@ fn copy(
     if is_dead_letter_in(&headers, topic) {
         return None;
     }
-    let mut added = history(hopeless, topic);
+    let mut added = history(dead_letter, topic);
     added.push((PUBLISHED_HEADER, Some(record.timestamp_ms.to_string())));
     // The copy may exceed the limit of a record. Only escapes or repeated header names can make a record fill a whole batch.
     let with = |headers| record.copy(form, headers).ok().filter(|copy| may_be_large || !copy.is_large());
     with(&added).or_else(|| {
-        let Hopeless { place, offset, .. } = hopeless;
+        let DeadLetter { place, offset, .. } = dead_letter;
         tracing::warn!(%place, offset, "a dead letter was too large for its dead-letter headers to be added");
         with(&[])
     })
 }
 
 /// Returns the headers that describe where and why a job failed. One without a value must not be inherited from the record.
-fn history(hopeless: &Hopeless, topic: &TopicName) -> Vec<(&'static str, Option<String>)> {
+fn history(dead_letter: &DeadLetter, topic: &TopicName) -> Vec<(&'static str, Option<String>)> {
     let named =
-        hopeless.to.as_ref().filter(|to| to.as_str().strip_suffix(DEAD_LETTERS) != Some(topic.as_str()));
+        dead_letter.to.as_ref().filter(|to| to.as_str().strip_suffix(DEAD_LETTERS) != Some(topic.as_str()));
     vec![
-        (GROUP_HEADER, Some(hopeless.group.to_string())),
+        (GROUP_HEADER, Some(dead_letter.group.to_string())),
         (TOPIC_HEADER, Some(topic.to_string())),
-        (PARTITION_HEADER, Some(hopeless.place.partition.to_string())),
-        (OFFSET_HEADER, Some(hopeless.offset.to_string())),
-        (ATTEMPTS_HEADER, Some(hopeless.attempts.to_string())),
-        (REASON_HEADER, Some(hopeless.reason.clone())),
-        (ID_HEADER, Some(hopeless.delivery.to_string())),
+        (PARTITION_HEADER, Some(dead_letter.place.partition.to_string())),
+        (OFFSET_HEADER, Some(dead_letter.offset.to_string())),
+        (ATTEMPTS_HEADER, Some(dead_letter.attempts.to_string())),
+        (REASON_HEADER, Some(dead_letter.reason.clone())),
+        (ID_HEADER, Some(dead_letter.delivery.to_string())),
         (DESTINATION_HEADER, named.map(ToString::to_string)),
         (COMPACTED_HEADER, None),
         (KEY_HEADER, None),
@@ -163,8 +163,8 @@ fn history(hopeless: &Hopeless, topic: &TopicName) -> Vec<(&'static str, Option<
 
 /// Returns the dead letter of a job that compaction has removed. The key is only a header: as the record's key, a redrive
 /// would overwrite the newer value with nothing.
-fn notice(hopeless: &Hopeless, topic: &TopicName, key: Option<String>) -> Option<Batch> {
-    let history = history(hopeless, topic).into_iter();
+fn notice(dead_letter: &DeadLetter, topic: &TopicName, key: Option<String>) -> Option<Batch> {
+    let history = history(dead_letter, topic).into_iter();
     let mut headers: Map<String, Value> =
         history.filter_map(|(name, value)| Some((name.to_owned(), value?.into()))).collect();
     headers.insert(COMPACTED_HEADER.to_owned(), "true".into());
@@ -175,9 +175,9 @@ fn notice(hopeless: &Hopeless, topic: &TopicName, key: Option<String>) -> Option
 }
 
 /// Reads a removed record's key from the record that replaced it, if that is known and the key is text.
-async fn key_at(reading: &Reading<'_>, hopeless: &Hopeless) -> Option<String> {
-    let cursor = Cursor::new(hopeless.place, hopeless.successor?);
-    let page = reading.page(cursor, Instant::now() + PATIENCE).await.ok()?;
+async fn key_at(reading: &Reading<'_>, dead_letter: &DeadLetter) -> Option<String> {
+    let cursor = Cursor::new(dead_letter.place, dead_letter.successor?);
+    let page = reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?;
     let record = page.records().next().filter(|record| record.offset == cursor.from)?;
     String::from_utf8(record.key?.to_vec()).ok()
 }

@@ -1,13 +1,13 @@
 //! Delayed records: one keeper for each partition of the internal topic that is led here.
 
-mod courier;
-mod keeper;
+mod delivery;
+mod scheduler;
 
-use crate::cluster::delayed::{Led, later_topic};
+use crate::cluster::delayed::{Led, delay_topic_name};
 use crate::service::Service;
-use keeper::keep;
 use pubsub_core::control::image::Image;
 use pubsub_core::ids::{BrokerId, TopicPartition};
+use scheduler::schedule;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -25,7 +25,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
         keepers.retain(|held, _| led.contains(held));
         for (partition, leader_epoch) in led {
             keepers.entry((partition, leader_epoch)).or_insert_with(|| {
-                AbortOnDropHandle::new(tokio::spawn(keep(service.clone(), partition, leader_epoch)))
+                AbortOnDropHandle::new(tokio::spawn(schedule(service.clone(), partition, leader_epoch)))
             });
         }
         tokio::select! {
@@ -36,7 +36,7 @@ pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::
 }
 
 fn led_by(image: &Image, me: BrokerId) -> BTreeSet<Led> {
-    let Some((topic, entry)) = image.topic_by_name(later_topic()) else { return BTreeSet::new() };
+    let Some((topic, entry)) = image.topic_by_name(delay_topic_name()) else { return BTreeSet::new() };
     let led = (0..).zip(&entry.partitions).filter(|(_, entry)| entry.leader == Some(me));
     led.map(|(partition, entry)| (TopicPartition { topic, partition }, entry.leader_epoch)).collect()
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// How often it is looked up.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Most series of one broker: each costs Prometheus memory.
 const SHOWN_MAX: usize = 1_000;
 
@@ -25,7 +25,7 @@ const SHOWN_MAX: usize = 1_000;
 /// None; what nobody says in time is left out until the next look.
 pub(crate) async fn run(service: Service, cancel: CancellationToken) -> anyhow::Result<()> {
     let broker = service.cluster_layer();
-    while cancel.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+    while cancel.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         let coordinated = broker.inner.groups.places().await;
         let places: Vec<_> = coordinated.values().flat_map(|groups| groups.values()).flatten().collect();
         let ends = broker.inner.ends.of(places.iter().map(|(at, _)| **at).collect()).await;

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// How often logs that grew, or have something to lose by age, are looked at: within it a log may outgrow its bound.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a topic keeps of each partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,11 +26,11 @@ struct Bounded {
     limits: Limits,
     /// Kept, because finding it each second would be most of the work for an idle log.
     view: Option<watch::Receiver<ReplicaView>>,
-    looked: Option<Looked>,
+    last_check: Option<LastCheck>,
 }
 
 /// What the last look at a log found.
-struct Looked {
+struct LastCheck {
     leader_epoch: LeaderEpoch,
     log_end: Offset,
     /// Nothing is too old before this, ms since 1970; `None`: it is not known.
@@ -44,7 +44,7 @@ struct Looked {
 pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Result<()> {
     let (mut images, mut logs) = (broker.images(), HashMap::new());
     images.mark_changed();
-    while cancel.run_until_cancelled(tokio::time::sleep(LOOK_EVERY)).await.is_some() {
+    while cancel.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         if images.has_changed().unwrap_or(false) {
             let image = images.borrow_and_update().clone();
             logs = image.map(|image| bounded(&image, broker.id(), logs)).unwrap_or_default();
@@ -52,8 +52,8 @@ pub(crate) async fn run(broker: Broker, cancel: CancellationToken) -> anyhow::Re
         let now_ms = crate::clock::deletion_ms();
         for (partition, log) in &mut logs {
             if let Some((leader_epoch, log_end)) = log.due(&broker, *partition, now_ms) {
-                let old_at_ms = look(&broker, *partition, leader_epoch, log.limits, now_ms).await;
-                log.looked = Some(Looked { leader_epoch, log_end, old_at_ms });
+                let old_at_ms = apply_retention(&broker, *partition, leader_epoch, log.limits, now_ms).await;
+                log.last_check = Some(LastCheck { leader_epoch, log_end, old_at_ms });
                 tokio::task::coop::consume_budget().await;
             }
         }
@@ -77,7 +77,7 @@ fn bounded(
         for (partition, _) in (0..).zip(&topic.partitions).filter(|(_, entry)| entry.leader == Some(me)) {
             let at = TopicPartition { topic: *id, partition };
             let log = known.remove(&at).filter(|log| log.limits == limits);
-            logs.insert(at, log.unwrap_or(Bounded { limits, view: None, looked: None }));
+            logs.insert(at, log.unwrap_or(Bounded { limits, view: None, last_check: None }));
         }
     }
     logs
@@ -97,8 +97,12 @@ impl Bounded {
         let view = self.view.as_ref()?.borrow();
         // The store has only what is written, and only what is committed can be trimmed.
         let end = view.high_watermark;
-        let is_due = match self.looked.as_ref().filter(|looked| looked.leader_epoch == view.leader_epoch) {
-            Some(Looked { log_end, old_at_ms: Some(at), .. }) => {
+        let is_due = match self
+            .last_check
+            .as_ref()
+            .filter(|last_check| last_check.leader_epoch == view.leader_epoch)
+        {
+            Some(LastCheck { log_end, old_at_ms: Some(at), .. }) => {
                 now_ms.is_some_and(|now| now >= *at) || (self.limits.bytes.is_some() && *log_end != end)
             }
             _ => true,
@@ -107,8 +111,8 @@ impl Bounded {
     }
 }
 
-/// Trims a log if it is due, and returns [`Looked::old_at_ms`].
-async fn look(
+/// Trims a log if it is due, and returns [`LastCheck::old_at_ms`].
+async fn apply_retention(
     broker: &Broker,
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,

@@ -38,7 +38,7 @@ pub(crate) enum BackupsCommand {
     #[command(after_help = LIST_EXAMPLES)]
     List {
         #[command(flatten)]
-        place: Place,
+        place: CatalogArgs,
     },
     /// Download the backups and verify their checksums
     #[command(after_help = VERIFY_EXAMPLES)]
@@ -47,7 +47,7 @@ pub(crate) enum BackupsCommand {
         #[arg(long, value_name = "ID")]
         backup: Option<String>,
         #[command(flatten)]
-        place: Place,
+        place: CatalogArgs,
     },
     /// Delete old backups, except the newest one of each cluster, and the data that only they use
     #[command(after_help = PRUNE_EXAMPLES)]
@@ -56,13 +56,13 @@ pub(crate) enum BackupsCommand {
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         keep: Duration,
         #[command(flatten)]
-        place: Place,
+        place: CatalogArgs,
     },
     /// Delete one backup, unless it is the only one. The next pruning deletes its data
     #[command(after_help = DELETE_EXAMPLES)]
     Delete {
         #[command(flatten)]
-        place: Place,
+        place: CatalogArgs,
         /// The backup's id
         #[arg(help_heading = None)]
         id: String,
@@ -71,7 +71,7 @@ pub(crate) enum BackupsCommand {
 
 /// Where the backups are.
 #[derive(Debug, Args)]
-pub(crate) struct Place {
+pub(crate) struct CatalogArgs {
     /// s3://BUCKET/PREFIX
     url: PathBuf,
     #[command(flatten)]
@@ -80,7 +80,7 @@ pub(crate) struct Place {
     storage: StorageArgs,
 }
 
-impl Place {
+impl CatalogArgs {
     fn bucket(&self) -> Result<Bucket, Failure> {
         Bucket::at(&self.url, &self.storage)?.ok_or_else(|| {
             Failure::usage("this command needs an s3:// URL")

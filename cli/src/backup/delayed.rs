@@ -6,7 +6,7 @@
 
 use super::manifest::Manifest;
 use super::partition::Source;
-use super::spool::{Place, Spool};
+use super::spool::{Location, Spool};
 use crate::exit::Failure;
 use futures::StreamExt;
 use pubsub_client::Client;
@@ -31,7 +31,7 @@ pub(super) struct Waiting {
     pub(super) topic: usize,
     partition: u32,
     due_ms: i64,
-    pub(super) place: Place,
+    pub(super) place: Location,
     pub(super) records: u32,
     /// Its delivery has begun.
     is_claimed: bool,

@@ -15,7 +15,7 @@ pub(super) const SPOOL_BYTES: usize = 32 << 20;
 
 /// Where an entry is.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct Location {
     position: u64,
     pub(super) length: usize,
 }
@@ -52,7 +52,7 @@ impl<'a> Spool<'a> {
         Ok(Self { bytes: 0, backing })
     }
 
-    pub(super) async fn add(&mut self, entry: &[u8]) -> Result<Place, Failure> {
+    pub(super) async fn add(&mut self, entry: &[u8]) -> Result<Location, Failure> {
         let position = self.bytes;
         match &mut self.backing {
             Backing::File { path, file } => {
@@ -67,11 +67,11 @@ impl<'a> Spool<'a> {
             }
         }
         self.bytes += entry.len() as u64;
-        Ok(Place { position, length: entry.len() })
+        Ok(Location { position, length: entry.len() })
     }
 
     /// Returns entries, and downloads each chunk that has some of them once.
-    pub(super) async fn read(&self, places: &[Place]) -> Result<Vec<Vec<u8>>, Failure> {
+    pub(super) async fn read(&self, places: &[Location]) -> Result<Vec<Vec<u8>>, Failure> {
         let mut entries = vec![Vec::new(); places.len()];
         match &self.backing {
             Backing::File { path, file } => {

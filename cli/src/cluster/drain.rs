@@ -1,6 +1,6 @@
 //! `pubsub cluster drain`: empties a broker before it is taken away.
 
-use super::PATIENCE;
+use super::RETRY_DEADLINE;
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::OutputArgs;
@@ -12,7 +12,7 @@ use pubsub_core::wire::admin::{BrokerDescription, BrokerStanding};
 use std::time::Duration;
 
 /// Between two looks at the broker.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `pubsub cluster drain`.
 #[derive(Debug, Args)]
@@ -33,7 +33,7 @@ pub(crate) struct DrainArgs {
 
 /// Begins or cancels the drain, and waits for its end if asked to.
 pub(super) async fn run(args: DrainArgs) -> Result<(), Failure> {
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     let broker = BrokerId(args.id);
     let mut state = if args.cancel {
         client.admin().cancel_drain(broker).await?
@@ -58,7 +58,7 @@ async fn until_drained(client: &Client, mut state: BrokerDescription) -> Result<
             say(&progress);
             said = progress;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let brokers = client.admin().brokers().await?.brokers;
         let found = brokers.into_iter().find(|broker| broker.broker_id == state.broker_id);
         state = found.ok_or_else(|| {

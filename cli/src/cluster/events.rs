@@ -1,6 +1,6 @@
 //! `pubsub cluster events`: what happened, as one broker saw it.
 
-use super::PATIENCE;
+use super::RETRY_DEADLINE;
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{Output, OutputArgs, line, or_dash, table, unread};
@@ -32,7 +32,7 @@ pub(crate) struct EventsArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: EventsArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     if args.follow {
         return tokio::select! {
             ended = follow(&admin, args.after, args.output) => ended,

@@ -1,6 +1,6 @@
 //! `pubsub cluster recover`: goes on with what is left after most voters lost their volumes.
 
-use super::{PATIENCE, once};
+use super::{RETRY_DEADLINE, once};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
@@ -33,7 +33,7 @@ the other brokers and become voters again.";
 /// How long partitions without a copy in sync are given to others: some of those must register first.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
 /// Between two looks at them.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `pubsub cluster recover`.
 #[derive(Debug, Args)]
@@ -78,7 +78,7 @@ struct Incomplete {
 
 /// Says what is left, and goes on with it if the lost voters are named.
 pub(super) async fn run(args: FoundAnewArgs) -> Result<(), Failure> {
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     let mut plan = plan(&survivors(&client).await?)?;
     if args.lost.is_empty() {
         args.output.print(&plan, shown);
@@ -187,7 +187,7 @@ async fn give_leaders(heir: &Client, mut open: Vec<Incomplete>) -> Result<Vec<In
             let _ =
                 heir.admin().elect(&partition.topic, Some(partition.partition), partition.best, true).await;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,6 +1,6 @@
 //! `pubsub cluster rebalance` and `pubsub cluster forget`.
 
-use super::PATIENCE;
+use super::RETRY_DEADLINE;
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list, or_dash, table};
@@ -47,7 +47,7 @@ pub(crate) struct ForgetArgs {
 
 /// Shows, starts or cancels a rebalance, and waits for its end if asked to.
 pub(super) async fn run(args: RebalanceArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let mut plan = match (args.dry_run, args.cancel) {
         (true, _) => admin.rebalance_plan().await?,
         (_, true) => admin.cancel_rebalance().await?,
@@ -61,7 +61,7 @@ pub(super) async fn run(args: RebalanceArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn forget(args: ForgetArgs) -> Result<(), Failure> {
-    let (admin, id) = (args.connection.client(PATIENCE).await?.admin(), BrokerId(args.id));
+    let (admin, id) = (args.connection.client(RETRY_DEADLINE).await?.admin(), BrokerId(args.id));
     let was_known = admin.brokers().await?.brokers.iter().any(|broker| broker.broker_id == id);
     let forgotten = admin.forget_broker(id).await?;
     args.output.print(&forgotten, |_| match was_known {

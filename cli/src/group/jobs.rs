@@ -1,7 +1,7 @@
 //! `pubsub group jobs` and `pubsub group retry`.
 
 use super::set::topic_name;
-use super::{PATIENCE, group_name, known};
+use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, escaped, or_dash, table};
@@ -67,7 +67,7 @@ fn job(text: &str) -> Result<JobId, &'static str> {
 
 /// Prints one page of open jobs.
 pub(super) async fn list(args: JobsArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let (group, topic) = (args.group.as_str(), args.topic.as_str());
     let page = admin.jobs(group, topic, args.state, args.limit, args.after.as_deref()).await;
     let now_ms = jiff::Timestamp::now().as_millisecond();
@@ -99,7 +99,7 @@ fn shown(page: &JobList, now_ms: i64) -> String {
 
 /// Retries waiting jobs, and prints how many there were.
 pub(super) async fn retry(args: RetryArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let selected = args.jobs.len();
     let request = RetryRequest::new(args.topic.as_str(), (selected > 0).then_some(args.jobs));
     let retried = known(&admin, admin.retry_jobs(args.group.as_str(), &request).await).await?;

@@ -1,7 +1,7 @@
 //! `pubsub group pause` and `pubsub group resume`.
 
 use super::set::topic_name;
-use super::{PATIENCE, group_name, known};
+use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list};
@@ -29,7 +29,7 @@ pub(crate) struct PauseArgs {
 
 /// Pauses or resumes a group in one topic.
 pub(super) async fn run(args: PauseArgs, paused: bool) -> Result<(), Failure> {
-    let (admin, group) = (args.connection.client(PATIENCE).await?.admin(), args.group.as_str());
+    let (admin, group) = (args.connection.client(RETRY_DEADLINE).await?.admin(), args.group.as_str());
     let (topic, is_new) = match &args.topic {
         Some(topic) => {
             let found = admin.group_status(group).await;

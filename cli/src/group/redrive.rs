@@ -1,6 +1,6 @@
 //! `pubsub group dead-letters` and `pubsub group redrive`.
 
-use super::{PATIENCE, group_name, known};
+use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, escaped, table};
@@ -72,7 +72,7 @@ fn id(text: &str) -> Result<DeadLetterId, String> {
 }
 
 pub(super) async fn list(args: DeadLettersArgs) -> Result<(), Failure> {
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let (mut query, mut letters) = (DeadLetterQuery::default(), Vec::new());
     (query.include_redriven, query.after) = (args.include_redriven, args.after);
     let mut left = args.limit;
@@ -120,7 +120,7 @@ fn cell(text: &str) -> String {
 }
 
 pub(super) async fn run(args: RedriveArgs) -> Result<(), Failure> {
-    let (admin, group) = (args.connection.client(PATIENCE).await?.admin(), args.group.as_str());
+    let (admin, group) = (args.connection.client(RETRY_DEADLINE).await?.admin(), args.group.as_str());
     let result = if args.ids.is_empty() {
         admin.redrive(group, &args.topic).await
     } else {

@@ -1,6 +1,6 @@
 //! `pubsub group reset`: have a group begin somewhere else.
 
-use super::{PATIENCE, group_name, known};
+use super::{RETRY_DEADLINE, group_name, known};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
@@ -44,7 +44,7 @@ pub(super) async fn run(args: ResetArgs) -> Result<(), Failure> {
         to: ResetTo::Text(text_of(args.to)),
         dry_run: args.dry_run,
     };
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     let reset = admin.reset_group(args.group.as_str(), &request).await;
     let beyond = reset.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::OffsetOutOfRange));
     let reset = known(&admin, reset).await;

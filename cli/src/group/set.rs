@@ -1,6 +1,6 @@
 //! `pubsub group set`: how a group's workers take single records.
 
-use super::{PATIENCE, group_name};
+use super::{RETRY_DEADLINE, group_name};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, escaped};
@@ -183,7 +183,7 @@ pub(super) async fn run(args: SetArgs) -> Result<(), Failure> {
     if request == WorkSettings::new(args.topic.as_str()) {
         return Err(Failure::usage("no setting was specified").hint("see `pubsub group set --help`"));
     }
-    let admin = args.connection.client(PATIENCE).await?.admin();
+    let admin = args.connection.client(RETRY_DEADLINE).await?.admin();
     args.output.print(&admin.configure_group(args.group.as_str(), &request).await?, shown);
     Ok(())
 }

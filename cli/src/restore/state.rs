@@ -10,7 +10,7 @@ use pubsub_client::backup::Backup;
 use pubsub_client::transport::CallError;
 use pubsub_core::access::{GrantSpec, source_topic};
 use pubsub_core::backup::{DelayedBatch, DelayedImport, Progress};
-use pubsub_core::limits::LATER_DELIVERY_REQUESTS_MAX;
+use pubsub_core::limits::DELAY_DELIVERY_REQUESTS_MAX;
 use pubsub_core::wire::client::CommitRequest;
 use pubsub_core::wire::error::ErrorCode;
 use pubsub_core::wire::tenants::Tenant;
@@ -125,7 +125,7 @@ pub(super) async fn import_delayed(
         if let Some(last) = request.delayed.last() {
             let same = last.partition == next.partition;
             let count = request.delayed.len();
-            if !same || count == LATER_DELIVERY_REQUESTS_MAX || bytes + next.batch.len() > DELAYED_BYTES_MAX {
+            if !same || count == DELAY_DELIVERY_REQUESTS_MAX || bytes + next.batch.len() > DELAYED_BYTES_MAX {
                 backup.import_delayed(&topic.name, &request).await?;
                 let sent = request.sequence + u32::try_from(count).expect("bounded above");
                 (request, bytes) =

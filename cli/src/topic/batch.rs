@@ -2,7 +2,7 @@
 
 mod declared;
 
-use super::PATIENCE;
+use super::RETRY_DEADLINE;
 use crate::connection::Connection;
 use crate::exit::{Failure, with_nearest};
 use crate::output::{OutputArgs, list, table};
@@ -62,7 +62,7 @@ pub(super) async fn run(args: CreateAllArgs) -> Result<(), Failure> {
     let guard = Guard { take_ownership: args.take_ownership, ..Guard::default() };
     let created = args
         .connection
-        .client(PATIENCE)
+        .client(RETRY_DEADLINE)
         .await?
         .admin()
         .create_topics_with_options(&declared.topics, &guard)

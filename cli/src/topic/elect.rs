@@ -1,6 +1,6 @@
 //! `pubsub topic elect`: leaders by request.
 
-use super::{PATIENCE, checked, describe};
+use super::{RETRY_DEADLINE, checked, describe};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::OutputArgs;
@@ -32,7 +32,7 @@ pub(crate) struct ElectArgs {
 
 /// Asks for the leaders.
 pub(super) async fn run(args: ElectArgs) -> Result<(), Failure> {
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     let unclean = args.unclean && args.yes_lose_records;
     let broker = args.broker_id.map(BrokerId);
     let topic = client.admin().elect(&checked(&args.name)?, args.partition, broker, unclean).await?;

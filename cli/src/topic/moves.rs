@@ -1,6 +1,6 @@
 //! `pubsub topic move`, and waiting for moves of replicas with progress on standard error.
 
-use super::{PATIENCE, checked, describe};
+use super::{RETRY_DEADLINE, checked, describe};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, list};
@@ -12,7 +12,7 @@ use pubsub_core::wire::admin::{PartitionDescription, PartitionMove, ReassignRequ
 use std::time::Duration;
 
 /// Between two looks at a move.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Arguments of `pubsub topic move`.
 #[derive(Debug, Args)]
@@ -39,7 +39,7 @@ pub(crate) struct MoveArgs {
 
 /// Moves a partition, or takes moves back.
 pub(super) async fn run(args: MoveArgs) -> Result<(), Failure> {
-    let client = args.connection.client(PATIENCE).await?;
+    let client = args.connection.client(RETRY_DEADLINE).await?;
     let name = checked(&args.name)?;
     let replicas: Vec<_> = args.to.into_iter().map(BrokerId).collect();
     let topic = if args.cancel {
@@ -87,7 +87,7 @@ pub(super) async fn until_over(
             say(&progress);
             said = progress;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         topic = client.admin().topic(&topic.name).await?;
     }
     if !said.is_empty() {

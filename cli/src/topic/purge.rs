@@ -1,6 +1,6 @@
 //! `pubsub topic purge`.
 
-use super::{PATIENCE, checked, confirmed};
+use super::{RETRY_DEADLINE, checked, confirmed};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::{OutputArgs, table};
@@ -60,7 +60,7 @@ pub(super) async fn run(args: PurgeArgs) -> Result<(), Failure> {
     if !args.yes && std::io::stdin().is_terminal() && !confirmed(&format!("delete {what}"), &name)? {
         return Err(Failure::local("nothing was deleted"));
     }
-    let purged = args.connection.client(PATIENCE).await?.admin().purge_topic(&name, &request).await?;
+    let purged = args.connection.client(RETRY_DEADLINE).await?.admin().purge_topic(&name, &request).await?;
     args.output.print(&purged, |purged| report(&what, purged));
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `pubsub topic unpin`: ends the manual placement of a topic's partitions.
 
-use super::{PATIENCE, checked, describe};
+use super::{RETRY_DEADLINE, checked, describe};
 use crate::connection::Connection;
 use crate::exit::Failure;
 use crate::output::OutputArgs;
@@ -18,7 +18,7 @@ pub(crate) struct UnpinArgs {
 }
 
 pub(super) async fn run(args: UnpinArgs) -> Result<(), Failure> {
-    let topic = args.connection.client(PATIENCE).await?.admin().unpin(&checked(&args.name)?).await?;
+    let topic = args.connection.client(RETRY_DEADLINE).await?.admin().unpin(&checked(&args.name)?).await?;
     args.output.print(&topic, describe);
     Ok(())
 }

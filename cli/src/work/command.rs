@@ -25,7 +25,7 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the last words of a command are waited for: others that it started may keep its standard error open.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 /// Exit code for a record that no further try would help.
-const HOPELESS: i32 = 100;
+const PERMANENT_FAILURE: i32 = 100;
 /// Exit codes of shells for a command that they can't run, or don't find.
 const NOT_RUN: [i32; 2] = [126, 127];
 
@@ -84,7 +84,7 @@ impl Command {
         let child = match self.start(topic, group, taken) {
             Ok(child) => child,
             Err(error) if error.kind() == ErrorKind::ArgumentListTooLong => {
-                return Outcome::Hopeless(
+                return Outcome::FailedPermanently(
                     "the record's key and headers are too long for environment variables".to_owned(),
                 );
             }
@@ -103,7 +103,9 @@ impl Command {
                 "the command was stopped at its time limit of {} s",
                 self.time_limit.as_secs_f64()
             )),
-            (Some(HOPELESS), None) => Outcome::Hopeless(or(format!("exit code {HOPELESS}"))),
+            (Some(PERMANENT_FAILURE), None) => {
+                Outcome::FailedPermanently(or(format!("exit code {PERMANENT_FAILURE}")))
+            }
             (Some(code), None) if NOT_RUN.contains(&code) => Outcome::CannotRun(format!(
                 "the program {name} exited with code {code}, which a shell returns when it cannot find \
                  or execute a command: {}",
@@ -275,7 +277,7 @@ mod tests {
                 "echo first >&2; echo ' smtp 421' >&2; echo >&2; exit 1",
                 Outcome::Failed("smtp 421".to_owned()),
             ),
-            ("printf 'no address' >&2; exit 100", Outcome::Hopeless("no address".to_owned())),
+            ("printf 'no address' >&2; exit 100", Outcome::FailedPermanently("no address".to_owned())),
             ("kill -9 $$", Outcome::Failed("the command was killed, signal: 9 (SIGKILL)".to_owned())),
         ] {
             assert_eq!(run(script, &taken).await, outcome, "{script}");
@@ -307,7 +309,7 @@ $HOME.' ] && [ "$PUBSUB_KEY $PUBSUB_HEADERS" = '`k` {"a":"$(b)"}' ] &&
         let mut taken = record(r#""key":null,"value":1"#);
         let headers = format!(r#"{{"a":"{}"}}"#, "x".repeat(1 << 20));
         taken.record.headers = serde_json::value::RawValue::from_string(headers).unwrap();
-        assert!(matches!(run("true", &taken).await, Outcome::Hopeless(_)));
+        assert!(matches!(run("true", &taken).await, Outcome::FailedPermanently(_)));
     }
 
     #[tokio::test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(super) enum Outcome {
     Done,
     Failed(String),
-    Hopeless(String),
+    FailedPermanently(String),
     /// The worker was told to stop it.
     Stopped,
     /// It would fail in the same way for every record.

@@ -86,7 +86,7 @@ impl Endpoint {
     pub(super) async fn post(&self, topic: &str, group: &str, taken: &TakenRecord) -> (Outcome, Details) {
         let Event { delivery_id, mut headers, body } = match Event::new(topic, group, taken) {
             Ok(event) => event,
-            Err(reason) => return (Outcome::Hopeless(reason), Details::default()),
+            Err(reason) => return (Outcome::FailedPermanently(reason), Details::default()),
         };
         if let Some(secrets) = &self.secrets {
             headers.extend(secrets.sign(&delivery_id, jiff::Timestamp::now().as_second(), &body));
@@ -116,7 +116,7 @@ impl Endpoint {
             Details { excerpt: response::excerpt(&body, &self.url), retry_after, ..Details::default() };
         let outcome = match Class::of(status.as_u16()) {
             Class::Accepted => Outcome::Done,
-            Class::Rejected => Outcome::Hopeless(reason),
+            Class::Rejected => Outcome::FailedPermanently(reason),
             Class::RecordFailed => Outcome::Failed(reason),
             Class::EndpointFailed => {
                 let requested = retry_after.unwrap_or_default().min(REQUESTED_PAUSE_MAX);

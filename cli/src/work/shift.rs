@@ -26,7 +26,7 @@ pub(super) struct Shift<'a> {
     unreachable: Cell<bool>,
     done: Cell<u64>,
     failed: Cell<u64>,
-    hopeless: Cell<u64>,
+    failed_permanently: Cell<u64>,
     /// Why no further command can be run.
     broken: RefCell<Option<Failure>>,
     broke: Notify,
@@ -43,7 +43,7 @@ impl<'a> Shift<'a> {
             unreachable: Cell::new(false),
             done: Cell::new(0),
             failed: Cell::new(0),
-            hopeless: Cell::new(0),
+            failed_permanently: Cell::new(0),
             broken: RefCell::new(None),
             broke: Notify::new(),
             interrupted: Notify::new(),
@@ -88,15 +88,18 @@ impl<'a> Shift<'a> {
                 return Err(Failure::interrupted(text));
             }
         };
-        let (done, failed, hopeless) = (self.done.get(), self.failed.get(), self.hopeless.get());
-        if ended.is_ok() || done + failed + hopeless > 0 {
+        let (done, failed, failed_permanently) =
+            (self.done.get(), self.failed.get(), self.failed_permanently.get());
+        if ended.is_ok() || done + failed + failed_permanently > 0 {
             self.tell(&format!(
-                "[info] {tasks}: {done} done, {failed} failed, {hopeless} failed permanently"
+                "[info] {tasks}: {done} done, {failed} failed, {failed_permanently} failed permanently"
             ));
         }
         ended?;
         // A reader that leaves after the last command has missed nothing.
-        if let Some(broken) = self.broken.take().filter(|_| self.args.max != Some(done + failed + hopeless)) {
+        if let Some(broken) =
+            self.broken.take().filter(|_| self.args.max != Some(done + failed + failed_permanently))
+        {
             return Err(broken);
         }
         let was_to_end = self.args.until_empty || self.args.max.is_some();
@@ -131,7 +134,7 @@ impl<'a> Shift<'a> {
             Target::Command(command) => {
                 let outcome = command.run(topic, group, taken, stopped).await;
                 // Commands share this process's standard output. If that is broken, the failure is not the record's.
-                let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Hopeless(_));
+                let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::FailedPermanently(_));
                 let fault = has_failed.then(output::fault).flatten();
                 (fault.map_or(outcome, Outcome::CannotRun), Details::default())
             }
@@ -174,9 +177,9 @@ impl<'a> Shift<'a> {
                 };
                 Err(failed.with_pause(pause))
             }
-            Outcome::Hopeless(reason) => {
+            Outcome::FailedPermanently(reason) => {
                 told("failed permanently", &reason);
-                self.hopeless.set(self.hopeless.get() + 1);
+                self.failed_permanently.set(self.failed_permanently.get() + 1);
                 Err(Failed::permanent(stored(reason)))
             }
             Outcome::Stopped => Err(Failed::release("the worker was interrupted")),

@@ -21,7 +21,7 @@ pub(super) enum Done {
         result: Result<Answer, CallError>,
     },
     /// Of a reader without a group: which partitions there are by now.
-    Looked(Result<Subscribed, CallError>),
+    SubscriptionPolled(Result<Subscribed, CallError>),
 }
 
 /// Tasks of their own: an answer that came in time must not be late because the caller was busy.
@@ -31,7 +31,7 @@ pub(super) struct InFlight {
     /// Partitions that are asked for records.
     polled: Vec<u32>,
     /// Whether a look at the partitions is under way.
-    looking: bool,
+    polls_subscription: bool,
 }
 
 impl InFlight {
@@ -51,14 +51,14 @@ impl InFlight {
     }
 
     /// Asks after a while which partitions there are, unless that is under way.
-    pub(super) fn look(&mut self, transport: &Transport, request: Request, after: Duration) {
-        if std::mem::replace(&mut self.looking, true) {
+    pub(super) fn poll_subscription(&mut self, transport: &Transport, request: Request, after: Duration) {
+        if std::mem::replace(&mut self.polls_subscription, true) {
             return;
         }
         let (transport, due) = (transport.clone(), Instant::now() + after);
         self.tasks.spawn(async move {
             tokio::time::sleep_until(due).await;
-            Done::Looked(transport.json(request).await)
+            Done::SubscriptionPolled(transport.json(request).await)
         });
     }
 
@@ -70,7 +70,7 @@ impl InFlight {
         let outcome = self.tasks.join_next().await?.expect("asking does not panic");
         match &outcome {
             Done::Polled { partition, .. } => self.polled.retain(|polled| polled != partition),
-            Done::Looked(_) => self.looking = false,
+            Done::SubscriptionPolled(_) => self.polls_subscription = false,
         }
         Some(outcome)
     }

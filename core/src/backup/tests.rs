@@ -1,8 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
+use crate::delay::records::{done, wait};
 use crate::ids::At;
-use crate::later::records::{done, wait};
 use crate::record::ValueKind;
 use uuid::Uuid;
 

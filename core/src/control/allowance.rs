@@ -31,7 +31,7 @@ impl Control {
         self.allow_for(now, took_ms);
 
         // The messages that these waits are about were sent only now.
-        let wait = self.patience();
+        let wait = self.election_wait();
         match &mut self.election.role {
             Role::Follower => (self.election.timer, self.election.wait) = (now, wait),
             Role::Claiming(claim) => {

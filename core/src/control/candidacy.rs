@@ -230,7 +230,7 @@ impl Control {
             self.follow(now, from, epoch);
         } else if !stale && matches!(self.election.role, Role::Probing(_) | Role::Yielding { .. }) {
             // A hint: it postpones campaigns, but only HEARTBEAT and ACCEPT make a lease.
-            let wait = self.patience();
+            let wait = self.election_wait();
             self.withdraw(now, wait);
         }
     }
@@ -287,7 +287,7 @@ impl Control {
         let open = epoch > self.hard.epoch || (epoch == self.hard.epoch && free);
         let granted = volume && whole && founding && !bound && open;
         if granted && (epoch, Some(candidate)) != (self.hard.epoch, self.hard.voted_for) {
-            let wait = self.patience();
+            let wait = self.election_wait();
             self.withdraw(now, wait);
             self.election.controller = None;
             self.hard.epoch = epoch;

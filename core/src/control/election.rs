@@ -54,7 +54,7 @@ impl Control {
     }
 
     /// Returns how long silence of the controller is borne. Voters that can't write let the others go first.
-    pub(super) fn patience(&self) -> Mono {
+    pub(super) fn election_wait(&self) -> Mono {
         let weak = if self.is_fit() { 0 } else { self.timing.elect };
         self.timing.elect + self.timing.rank * self.higher() + weak
     }
@@ -134,7 +134,7 @@ impl Control {
         match &mut self.election.role {
             Role::Follower => {
                 self.election.timer = self.election.timer.max(now.saturating_sub(self.timing.grace));
-                self.election.wait = self.patience();
+                self.election.wait = self.election_wait();
             }
             Role::Leading(leading) => leading.bear_with_all(now, &self.timing),
             Role::Probing(probe) => probe.until = now + self.timing.grace,
@@ -155,7 +155,7 @@ impl Control {
 
     /// Follows the controller that a HEARTBEAT or an image came from; its epoch was checked.
     pub(super) fn follow(&mut self, now: Mono, from: BrokerId, epoch: ControllerEpoch) {
-        let wait = self.patience();
+        let wait = self.election_wait();
         self.withdraw(now, wait);
         self.election.controller = Some(from);
         self.election.refused = false;

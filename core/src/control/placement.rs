@@ -4,7 +4,7 @@ use super::change::{changed, conflict, size, takes_none};
 use super::image::{Image, Op, PartitionEntry, Placement, TopicConfig, TopicEntry};
 use super::{QUEUES_LEVEL, Refusal};
 use crate::ids::{BrokerId, LeaderEpoch, PartEpoch, TopicId, TopicName, TopicPartition};
-use crate::limits::{GROUP_PARTITIONS, GROUPS_TOPIC, LATER_PARTITIONS, LATER_TOPIC, min_isr_default};
+use crate::limits::{DELAY_PARTITIONS, DELAY_TOPIC, GROUP_PARTITIONS, GROUPS_TOPIC, min_isr_default};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -198,7 +198,7 @@ pub(super) fn internal_topics(image: &Image, settled: bool) -> Vec<Op> {
     if !groups.is_empty() || image.feature_level < QUEUES_LEVEL {
         return groups;
     }
-    internal_topic(image, (LATER_TOPIC, LATER_PARTITIONS), target)
+    internal_topic(image, (DELAY_TOPIC, DELAY_PARTITIONS), target)
 }
 
 fn internal_topic(image: &Image, (name, partitions): (&str, u32), target: usize) -> Vec<Op> {

@@ -146,7 +146,7 @@ pub(crate) fn register(image: &Image, registration: &Registration, version: u64,
     let keeps = known.is_some_and(|known| keeps_its_data(known, registration))
         || (rules.without(Weakening::OldCopyTrusted) && same_volume.is_some());
     // On a new volume it is a new broker, unless what was to leave the old one still has to.
-    let is_anew =
+    let is_new =
         same_volume.is_none() && !image.partitions().any(|(_, _, entry)| entry.replicas.contains(&id));
     let entry = BrokerEntry {
         storage_id: registration.storage_id,
@@ -159,7 +159,7 @@ pub(crate) fn register(image: &Image, registration: &Registration, version: u64,
         versions: registration.versions,
         sealed: registration.sealed,
         state: BrokerState::Fenced,
-        draining: known.is_some_and(|known| known.draining && !is_anew),
+        draining: known.is_some_and(|known| known.draining && !is_new),
         rolled_back: same_volume.is_some_and(|known| known.rolled_back || !keeps),
         same_versions: same_volume
             .is_some_and(|known| known.was_never_upgraded() && known.versions == registration.versions),

@@ -9,7 +9,7 @@ use super::draft::Draft;
 use super::image::{Image, Op};
 use super::machine::Control;
 use super::rebalance::BalanceMode;
-use super::state::{Leading, PastChange, Place, Proposal, Role, Session};
+use super::state::{ImageId, Leading, PastChange, Proposal, Role, Session};
 use super::{Action, Event, Outcome, Refusal, Ticket};
 use crate::Mono;
 use crate::ids::{At, BrokerId, ClusterId, ControllerEpoch, StorageId, TopicId, Voter};
@@ -265,13 +265,13 @@ impl Control {
     pub(super) fn on_fenced(&mut self, now: Mono, epoch: ControllerEpoch) {
         self.see_epoch(epoch);
         if epoch > self.hard.epoch && matches!(self.election.role, Role::Claiming(_) | Role::Leading(_)) {
-            let wait = self.patience();
+            let wait = self.election_wait();
             self.withdraw(now, wait);
         }
     }
 
     /// Returns the image that a message means, if it can be had from what this broker holds.
-    fn build(&self, place: Place, body: ImageBody) -> Option<Arc<Image>> {
+    fn build(&self, place: ImageId, body: ImageBody) -> Option<Arc<Image>> {
         let image = match body {
             ImageBody::Full(image) => image,
             ImageBody::Delta { base, ops } => {
@@ -289,7 +289,7 @@ impl Control {
         now: Mono,
         proposer: Voter,
         epoch: ControllerEpoch,
-        place: Place,
+        place: ImageId,
         body: ImageBody,
     ) {
         let (at, from) = (place.0, proposer.id);
@@ -368,7 +368,7 @@ impl Control {
         now: Mono,
         controller: Voter,
         epoch: ControllerEpoch,
-        place: Place,
+        place: ImageId,
         body: ImageBody,
     ) {
         let from = controller.id;

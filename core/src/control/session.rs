@@ -61,7 +61,7 @@ impl Control {
         if hearing * 2 <= image.voters.len() && !classic {
             self.resign("no majority of the voters responds");
             self.back_off(now);
-            let wait = self.patience();
+            let wait = self.election_wait();
             return self.withdraw(now, wait);
         }
         if now >= leading.next_heartbeat {

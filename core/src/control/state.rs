@@ -193,7 +193,7 @@ pub(super) struct Proposal {
 #[derive(Clone, Debug)]
 pub(super) struct PastChange {
     pub(super) base: At,
-    pub(super) to: Place,
+    pub(super) to: ImageId,
     pub(super) ops: Vec<Op>,
 }
 
@@ -294,4 +294,4 @@ impl Session {
 }
 
 /// Where an image is, and the hash that it must have.
-pub(super) type Place = (At, ImageHash);
+pub(super) type ImageId = (At, ImageHash);

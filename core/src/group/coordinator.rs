@@ -22,7 +22,7 @@ use super::membership::Membership;
 use super::positions::Positions;
 use super::records::{self, Record};
 use super::transactions::{Ending, TransactionalId, WAIT_MS};
-use super::work::{Burial, Found, Hopeless, Look};
+use super::work::{DeadLetter, DeadLetterOutcome, Found, Peek};
 use super::{GroupError, GroupReply, GroupRequest, Reader};
 use crate::Mono;
 use crate::control::Ticket;
@@ -65,19 +65,19 @@ pub enum Input {
         /// Where the snapshot of the append begins, if it has one and is committed.
         snapshot_at: Option<Offset>,
     },
-    /// An [`Action::Look`] ended; without anything found if nobody could tell.
-    Looked {
+    /// An [`Action::Peek`] ended; without anything found if nobody could tell.
+    Peeked {
         /// As given.
-        look: Look,
+        peek: Peek,
         /// What there is.
         found: Option<Found>,
     },
-    /// An [`Action::Bury`] ended.
-    Buried {
+    /// An [`Action::WriteDeadLetter`] ended.
+    DeadLetterWritten {
         /// As given.
-        hopeless: Hopeless,
+        dead_letter: DeadLetter,
         /// How.
-        burial: Burial,
+        outcome: DeadLetterOutcome,
     },
     /// An [`Action::WriteMarkers`] ended: all markers are committed.
     MarkersWritten {
@@ -114,10 +114,10 @@ pub enum Action {
     },
     /// Prove that every in-sync replica still takes this broker for the leader; then give [`Input::Settled`].
     Confirm,
-    /// Ask the partition's leader what there is; then give [`Input::Looked`].
-    Look(Look),
-    /// Copy a record to the topic of those that were given up; then give [`Input::Buried`].
-    Bury(Hopeless),
+    /// Ask the partition's leader what there is; then give [`Input::Peeked`].
+    Peek(Peek),
+    /// Copy a record to the topic of those that were given up; then give [`Input::DeadLetterWritten`].
+    WriteDeadLetter(DeadLetter),
     /// Write a decided transaction's markers, retrying for as long as this machine lives; then give [`Input::MarkersWritten`].
     WriteMarkers(Ending),
     /// An abandoned group was deleted; for the audit log.
@@ -154,7 +154,7 @@ struct Round {
     records: Vec<Record>,
     replies: Vec<Waiting>,
     /// Records to be set aside, once it is certain that they are marked so: nobody gets them again.
-    hopeless: Vec<Hopeless>,
+    dead_letter: Vec<DeadLetter>,
     /// Transactions that its records decide.
     endings: Vec<Ending>,
     /// Abandoned groups that its records delete.
@@ -248,16 +248,16 @@ impl Groups {
                 self.transaction(now, (ticket, now + WAIT_MS), &id, operation);
             }
             Input::MarkersWritten { id, marker } => self.markers_written(now, (&id, marker), &mut actions),
-            Input::Looked { look, found } => {
-                self.looked(&look, found.as_ref());
+            Input::Peeked { peek, found } => {
+                self.peeked(&peek, found.as_ref());
                 // Who could not tell is asked again when time has passed.
                 if found.is_some() {
-                    self.serve(now, &(look.group, look.place.topic), &mut actions);
+                    self.serve(now, &(peek.group, peek.place.topic), &mut actions);
                 }
             }
-            Input::Buried { hopeless, burial } => {
-                self.buried(now, &hopeless, burial);
-                self.serve(now, &(hopeless.group, hopeless.place.topic), &mut actions);
+            Input::DeadLetterWritten { dead_letter, outcome } => {
+                self.dead_letter_written(now, &dead_letter, outcome);
+                self.serve(now, &(dead_letter.group, dead_letter.place.topic), &mut actions);
             }
             Input::Tick => {
                 self.serve_all(now, &mut actions);
@@ -285,8 +285,8 @@ impl Groups {
         }
         self.note_queues(now);
         self.next.records.extend(self.transactions.take_changes(now));
-        let Round { records, replies, hopeless, endings, .. } = &self.next;
-        if records.is_empty() && replies.is_empty() && hopeless.is_empty() && endings.is_empty() {
+        let Round { records, replies, dead_letter, endings, .. } = &self.next;
+        if records.is_empty() && replies.is_empty() && dead_letter.is_empty() && endings.is_empty() {
             return;
         }
         let mut round = std::mem::take(&mut self.next);
@@ -316,7 +316,7 @@ impl Groups {
         let Some(round) = self.under_way.take() else { return };
         if sure {
             actions.extend(round.replies.into_iter().map(|waiting| waiting.answer(Ok(()))));
-            actions.extend(round.hopeless.into_iter().map(Action::Bury));
+            actions.extend(round.dead_letter.into_iter().map(Action::WriteDeadLetter));
             actions.extend(round.endings.into_iter().map(Action::WriteMarkers));
             actions.extend(round.expired.into_iter().map(Action::Expired));
             actions.extend(snapshot_at.map(|to| Action::Trim { to }));
@@ -327,8 +327,9 @@ impl Groups {
             waiting.answer(Err(error))
         }));
         // Whether they are marked is not known; if they are, the log says so.
-        let unmarked = round.hopeless.into_iter().map(|hopeless| (hopeless, Burial::Later));
-        unmarked.for_each(|(hopeless, burial)| self.buried(now, &hopeless, burial));
+        let unmarked =
+            round.dead_letter.into_iter().map(|dead_letter| (dead_letter, DeadLetterOutcome::Later));
+        unmarked.for_each(|(dead_letter, outcome)| self.dead_letter_written(now, &dead_letter, outcome));
         if round.appends {
             // What was asked meanwhile was never handed out: it is not done, for certain.
             let next = std::mem::take(&mut self.next).replies.into_iter();

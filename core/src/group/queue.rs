@@ -136,7 +136,7 @@ pub(super) struct Queue {
     /// Records that are to be set aside and were not yet asked for.
     dying: Vec<Offset>,
     /// Whether a look is under way.
-    pub(super) looking: bool,
+    pub(super) is_peeking: bool,
     /// Whether the last look found the end, and nothing can have been published unseen since.
     pub(super) at_end: bool,
     /// What happened since this coordinator began.

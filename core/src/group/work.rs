@@ -263,7 +263,7 @@ pub fn hash_of_key(key: &[u8]) -> u64 {
 
 /// A look at a partition's next records, answered by its leader with [`Found`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Look {
+pub struct Peek {
     /// Where.
     pub place: TopicPartition,
     /// From this offset on.
@@ -320,7 +320,7 @@ pub struct Found {
 
 /// A record that is to be set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Hopeless {
+pub struct DeadLetter {
     /// Whose.
     pub group: GroupId,
     /// Where it is.
@@ -345,7 +345,7 @@ pub struct Hopeless {
 
 /// How setting a record aside ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Burial {
+pub enum DeadLetterOutcome {
     /// Its copy is committed.
     Done,
     /// It is not in the log any more.

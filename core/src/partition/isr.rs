@@ -83,7 +83,7 @@ impl Replicas {
         let Some(own_epoch) = self.registered else { return };
         let early = self.rules.without(Weakening::ShrinkBeforeCommit);
         let Some((log, leading)) = self.replicas.get_mut(&partition).and_then(Replica::led) else { return };
-        if leading.asked.as_ref().is_some_and(|asked| !again && !asked.hopeless) {
+        if leading.asked.as_ref().is_some_and(|asked| !again && !asked.is_unusable) {
             return;
         }
         let criteria = Criteria { steady, lag_ms_max, heard_since, impaired: &self.health.impaired };
@@ -96,7 +96,7 @@ impl Replicas {
             // for an outcome in any case.
             (None, Some(asked)) if early || !adding.is_empty() => {
                 let present = registered_isr(leading, (me, own_epoch), &leading.isr);
-                present.filter(|_| asked.hopeless).unwrap_or(asked.isr)
+                present.filter(|_| asked.is_unusable).unwrap_or(asked.isr)
             }
             (None, Some(_) | None) => return,
         };
@@ -104,7 +104,7 @@ impl Replicas {
         if early {
             leading.isr.retain(|member| isr.iter().any(|(id, _)| id == member));
         }
-        leading.asked = Some(Asked { isr, adding, hopeless: false, again_at });
+        leading.asked = Some(Asked { isr, adding, is_unusable: false, again_at });
         self.timers.set(again_at, Timer::Ask(partition));
         self.send_ask(partition);
     }

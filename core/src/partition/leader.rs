@@ -75,7 +75,7 @@ pub(super) struct Asked {
     /// them may still be granted, one at most.
     pub(super) adding: BTreeMap<BrokerId, BrokerEpoch>,
     /// The present wish would be refused.
-    pub(super) hopeless: bool,
+    pub(super) is_unusable: bool,
     pub(super) again_at: Mono,
 }
 
@@ -393,19 +393,19 @@ impl Leading {
         };
         if let Some(asked) = &mut self.asked {
             asked.adding.retain(|id, epoch| registration(image, *id).is_some_and(|found| found.0 == *epoch));
-            asked.hopeless = !asked.isr.iter().all(usable);
+            asked.is_unusable = !asked.isr.iter().all(usable);
         }
         let alive =
             |id: &&BrokerId| registration(image, **id).is_some_and(|found| found.1 != BrokerState::Fenced);
         self.alive = u32::try_from(self.isr.iter().filter(alive).count()).unwrap_or(u32::MAX);
     }
 
-    /// Returns the members that have been behind for at least `patience` ms, the worst first.
-    fn lagging(&self, steady: u64, patience: u64) -> Vec<BrokerId> {
+    /// Returns the members that have been behind for at least `lag_max` ms, the worst first.
+    fn lagging(&self, steady: u64, lag_max: u64) -> Vec<BrokerId> {
         let total = |progress: &Progress| progress.lag.map_or(0, |lag| lag.total(steady));
         let mut late: Vec<(u64, BrokerId)> =
             self.followers.iter().map(|(id, progress)| (total(progress), *id)).collect();
-        late.retain(|(total, id)| *total >= patience && self.isr.contains(id));
+        late.retain(|(total, id)| *total >= lag_max && self.isr.contains(id));
         late.sort_unstable_by(|one, other| other.cmp(one));
         late.into_iter().map(|(_, id)| id).collect()
     }

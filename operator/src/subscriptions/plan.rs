@@ -28,14 +28,14 @@ pub(super) struct Wanted {
 }
 
 /// What two objects can't both have: their namespace, the Topic's namespace and name, and the group.
-type Place = (String, Option<String>, String, String);
+type Claim = (String, Option<String>, String, String);
 
 /// Which object says how a group takes from a topic, where several want to: the older one, and of two of one second the first by
 /// name. Two namespaces share a topic only with different prefixes for their groups.
 #[derive(Debug, Default)]
-pub(super) struct Firsts(BTreeMap<Place, (Option<Time>, String)>);
+pub(super) struct Firsts(BTreeMap<Claim, (Option<Time>, String)>);
 
-fn place(object: &Subscription, group: &Group) -> Place {
+fn place(object: &Subscription, group: &Group) -> Claim {
     let other = names::other_namespace(object).map(str::to_owned);
     (Key::of(object).namespace, other, object.spec.topic.clone(), group.name.clone())
 }

@@ -57,7 +57,7 @@ pub(super) async fn deleted_and_made_again(world: &World) -> anyhow::Result<()> 
 
 /// Returns who holds a topic, its leaders (which can't be removed), and who is in sync everywhere.
 async fn replicas(world: &World, topic: &str) -> anyhow::Result<(Vec<u32>, Vec<u32>, Vec<u32>)> {
-    let seen = world.look(world.controller().await?, &format!("/admin/topics/{topic}")).await?;
+    let seen = world.get_json(world.controller().await?, &format!("/admin/topics/{topic}")).await?;
     let partitions = seen["partitions"].as_array().context("no partitions")?;
     let leaders =
         partitions.iter().filter_map(|partition| partition["leader"].as_u64()?.try_into().ok()).collect();

@@ -151,7 +151,7 @@ impl Roles {
         let controller = world.controller().await?;
         let coordinator = world.coordinator(GROUP).await?;
 
-        let topic = world.look(leader, &format!("/admin/topics/{ORDERS}")).await?;
+        let topic = world.get_json(leader, &format!("/admin/topics/{ORDERS}")).await?;
         let followers = ids_of(&topic["followers"]).into_iter();
         let follower =
             followers.min_by_key(|id| (*id == controller, *id == coordinator)).context("no follower")?;

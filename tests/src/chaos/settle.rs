@@ -42,7 +42,7 @@ pub(super) async fn settle(mut world: World, outcome: anyhow::Result<()>) -> (Se
         world.violate(Rule::Recovers, format!("in the end: {error:#}"));
     }
     std::mem::take(&mut world.readers).finish(&mut history).await;
-    look_for_alarms(&world).await;
+    check_alarms(&world).await;
     claims_in_logs(&world, &mut history);
     let (own, notes) = world.take_own();
     history.merge(own);
@@ -122,9 +122,9 @@ async fn drained(world: &World, name: &str, ending: &mut Ending) -> anyhow::Resu
         for partition in 0..world.shape.partitions {
             let place = Place::of(ORDERS, partition);
             let leader = world.leader(&place).await?;
-            let seen = world.look(leader, &format!("/admin/topics/{ORDERS}")).await?;
+            let seen = world.get_json(leader, &format!("/admin/topics/{ORDERS}")).await?;
             let log_end = seen["partitions"][usize::try_from(partition)?]["log_end"].as_i64();
-            let group = world.look(leader, &format!("/groups/{name}")).await?;
+            let group = world.get_json(leader, &format!("/groups/{name}")).await?;
             let standings = group["partitions"].as_array().context("no partitions")?;
             let standing =
                 standings.iter().find(|one| one["topic"] == ORDERS && one["partition"] == partition);
@@ -144,7 +144,7 @@ async fn drained(world: &World, name: &str, ending: &mut Ending) -> anyhow::Resu
 async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> {
     let mut first: Option<BTreeMap<String, TopicEnding>> = None;
     for id in world.cluster.ids() {
-        let seen = world.look(id, "/admin/topics").await?;
+        let seen = world.get_json(id, "/admin/topics").await?;
         let mut found = BTreeMap::new();
         for topic in seen["topics"].as_array().context("no topics")? {
             let name = topic["name"].as_str().context("no name")?.to_owned();
@@ -171,7 +171,7 @@ async fn topics(world: &World) -> anyhow::Result<BTreeMap<String, TopicEnding>> 
 async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, PartitionEnding>> {
     let topic = Topic::named(&world.cluster, name);
     let any = *world.cluster.ids().first().context("no brokers")?;
-    let described = world.look(any, &format!("/admin/topics/{name}")).await?;
+    let described = world.get_json(any, &format!("/admin/topics/{name}")).await?;
     let mut read = BTreeMap::new();
     for partition in described["partitions"].as_array().context("no partitions")? {
         let id = u32::try_from(partition["id"].as_u64().context("no id")?)?;
@@ -180,7 +180,7 @@ async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, P
         if replicas != isr {
             bail!("{partition}");
         }
-        let seen: Value = world.look(leader, &format!("/admin/topics/{name}")).await?;
+        let seen: Value = world.get_json(leader, &format!("/admin/topics/{name}")).await?;
         let log_end = seen["partitions"][usize::try_from(id)?]["log_end"].as_u64().context("no log_end")?;
         let mut end = PartitionEnding::default();
         for replica in replicas {
@@ -196,7 +196,7 @@ async fn partitions(world: &World, name: &str) -> anyhow::Result<BTreeMap<u32, P
 }
 
 /// Finds counted alarms and panics.
-async fn look_for_alarms(world: &World) {
+async fn check_alarms(world: &World) {
     for id in world.running() {
         let url = format!("{}/metrics", world.cluster.url(id));
         if let Ok(answer) = world.http.get(&url).await {

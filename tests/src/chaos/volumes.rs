@@ -46,7 +46,7 @@ pub(super) async fn two_voters_lost(world: &World) -> anyhow::Result<()> {
 async fn voters_whole(world: &World) -> anyhow::Result<()> {
     let deadline = crate::cluster::await_condition::scaled(Duration::from_secs(120));
     crate::cluster::await_condition::within("every founder votes", deadline, async || {
-        let seen = world.look(world.controller().await?, "/admin/brokers").await?;
+        let seen = world.get_json(world.controller().await?, "/admin/brokers").await?;
         let brokers = seen["brokers"].as_array().context("no brokers")?;
         if brokers.iter().all(|broker| broker["voter"] == true) { Ok(()) } else { bail!("{seen}") }
     })
@@ -59,7 +59,7 @@ async fn voters_whole(world: &World) -> anyhow::Result<()> {
 async fn vote_is_gone(world: &World, of: u32) -> anyhow::Result<()> {
     let deadline = crate::cluster::await_condition::scaled(Duration::from_secs(30));
     crate::cluster::await_condition::within("an older copy has no vote", deadline, async || {
-        let seen = world.look(world.controller().await?, "/admin/brokers").await?;
+        let seen = world.get_json(world.controller().await?, "/admin/brokers").await?;
         let brokers = seen["brokers"].as_array().context("no brokers")?;
         let voter =
             brokers.iter().find(|broker| broker["broker_id"] == of).context("not listed")?["voter"].clone();

@@ -41,14 +41,14 @@ const WORKERS_COUNT: usize = 2;
 /// Time between an acknowledgement and a publisher's next request: a load that leaves the machine room for elections.
 const PUBLISHER_PAUSE: Duration = Duration::from_millis(15);
 /// How long a publisher waits for one answer before it asks another broker.
-const PUBLISHER_PATIENCE: Duration = Duration::from_secs(3);
+const PUBLISHER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Records of each publisher that show that service goes on.
 const PROGRESS: usize = 8;
 /// How long service may take to go on, at a timeout scale of 1.
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(30);
 /// How long the cluster may take to be whole again, at a timeout scale of 1.
 pub const WHOLE_DEADLINE: Duration = Duration::from_secs(60);
-const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+const GET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What kind of cluster a schedule needs, and who works on it.
 #[derive(Clone, Debug)]
@@ -191,7 +191,7 @@ impl World {
             // One of them sends several records at once.
             let batch = if number == 1 { 4 } else { 1 };
             let pause = if self.shape.partial_faults { 4 * PUBLISHER_PAUSE } else { PUBLISHER_PAUSE };
-            let plan = Plan { number, place, batch, retry: RETRY, pause, patience: PUBLISHER_PATIENCE, seed };
+            let plan = Plan { number, place, batch, retry: RETRY, pause, timeout: PUBLISHER_TIMEOUT, seed };
             self.writers.add(publish(stage(), plan, self.writers.stop.clone()));
         }
         for (number, seed) in (0..administrators).zip(self.seed()..) {
@@ -294,9 +294,9 @@ impl World {
     ///
     /// # Errors
     /// When it does not answer with 200 soon.
-    pub async fn look(&self, broker: u32, path: &str) -> anyhow::Result<Value> {
+    pub async fn get_json(&self, broker: u32, path: &str) -> anyhow::Result<Value> {
         let url = format!("{}{path}", self.cluster.url(broker));
-        let answer = self.http.try_send("GET", &url, Content::default(), LOOK_TIMEOUT).await?;
+        let answer = self.http.try_send("GET", &url, Content::default(), GET_TIMEOUT).await?;
         if answer.status == 200 { Ok(answer.json()) } else { bail!("{answer}") }
     }
 
@@ -337,7 +337,7 @@ impl World {
     /// # Errors
     /// When it has none, or the broker does not say.
     pub async fn leader_seen_by(&self, broker: u32, place: &Place) -> anyhow::Result<u32> {
-        let seen = self.look(broker, &format!("/admin/topics/{}", place.topic)).await?;
+        let seen = self.get_json(broker, &format!("/admin/topics/{}", place.topic)).await?;
         let partition = usize::try_from(place.partition)?;
         let leader = seen["partitions"][partition]["leader"].as_u64().context("no leader")?;
         Ok(u32::try_from(leader)?)
@@ -387,10 +387,10 @@ impl World {
         within("the cluster is whole", scaled(WHOLE_DEADLINE), async || {
             for id in self.cluster.ids() {
                 self.cluster.check_alive(id)?;
-                let health = self.look(id, "/healthz/cluster").await?;
+                let health = self.get_json(id, "/healthz/cluster").await?;
                 let none = |list: &str| health[list].as_array().is_some_and(Vec::is_empty);
                 if none("brokers_without_vote") {
-                    self.look(id, "/readyz").await?;
+                    self.get_json(id, "/readyz").await?;
                 }
                 let lists = ["brokers_down", "brokers_with_full_disk", "partitions_with_replicas_behind"];
                 if health["status"] == "down" || !lists.into_iter().all(none) {

@@ -13,11 +13,11 @@ use tokio::task::{JoinHandle, JoinSet};
 /// Longest wait for what a broker says.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Time between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// One look at both.
 #[derive(Clone, Copy, Debug)]
-struct Look {
+struct Sample {
     at: Instant,
     /// Whether every partition has a leader and enough replicas in sync; `None` when no broker answered.
     whole: Option<bool>,
@@ -28,7 +28,7 @@ struct Look {
 #[derive(Debug)]
 pub struct Witness {
     stop: Stop,
-    looks: JoinHandle<Vec<Look>>,
+    samples: JoinHandle<Vec<Sample>>,
 }
 
 /// What was seen.
@@ -46,8 +46,8 @@ impl Witness {
     /// Begins to look at a topic and the object of the same name.
     pub fn of(release: &Arc<Release>, name: &str) -> Self {
         let stop = Stop::default();
-        let looks = tokio::spawn(look(Arc::clone(release), name.to_owned(), stop.clone()));
-        Self { stop, looks }
+        let samples = tokio::spawn(sample(Arc::clone(release), name.to_owned(), stop.clone()));
+        Self { stop, samples }
     }
 
     /// Ends and tells what was seen.
@@ -56,24 +56,24 @@ impl Witness {
     /// When it ended by itself.
     pub async fn testify(self) -> Testimony {
         self.stop.stop();
-        Testimony::of(&self.looks.await.expect("it looks until told to stop"))
+        Testimony::of(&self.samples.await.expect("it looks until told to stop"))
     }
 }
 
-async fn look(release: Arc<Release>, name: String, stop: Stop) -> Vec<Look> {
+async fn sample(release: Arc<Release>, name: String, stop: Stop) -> Vec<Sample> {
     let object = TopicObject::named(&release.namespace, &name);
     let http = Http::new();
-    let mut looks = Vec::new();
+    let mut samples = Vec::new();
     while !stop.stopped() {
         let said = said(&release, &http, &name).await;
         // An API server that does not answer says nothing either way.
         if let Ok(condition) = object.condition("Ready").await {
             let whole = (!said.is_empty()).then(|| said.contains(&true));
-            looks.push(Look { at: Instant::now(), whole, ready: condition["status"] == "True" });
+            samples.push(Sample { at: Instant::now(), whole, ready: condition["status"] == "True" });
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
-    looks
+    samples
 }
 
 /// Returns what each broker that answers says. One that lags may be wrong, so only what all say counts against the object.
@@ -100,28 +100,28 @@ fn whole(topic: &Value) -> bool {
 }
 
 impl Testimony {
-    fn of(looks: &[Look]) -> Self {
+    fn of(samples: &[Sample]) -> Self {
         let mut seen = Self::default();
         let mut began: Option<(Option<bool>, Instant)> = None;
         // What brokers say is a moment older than `Ready`: one that just came back to True was no lie before.
         let mut not_ready: Option<Instant> = None;
-        for look in looks {
+        for sample in samples {
             let since = match began {
-                Some((whole, since)) if whole == look.whole => since,
+                Some((whole, since)) if whole == sample.whole => since,
                 Some((Some(false), since)) => {
-                    seen.broken += look.at - since;
-                    look.at
+                    seen.broken += sample.at - since;
+                    sample.at
                 }
-                Some(_) | None => look.at,
+                Some(_) | None => sample.at,
             };
-            began = Some((look.whole, since));
-            let lasted = if look.ready {
-                look.at - not_ready.map_or(since, |at| at.max(since))
+            began = Some((sample.whole, since));
+            let lasted = if sample.ready {
+                sample.at - not_ready.map_or(since, |at| at.max(since))
             } else {
                 Duration::ZERO
             };
-            not_ready = if look.ready { not_ready } else { Some(look.at) };
-            match look.whole {
+            not_ready = if sample.ready { not_ready } else { Some(sample.at) };
+            match sample.whole {
                 Some(true) => {}
                 Some(false) => seen.lie = seen.lie.max(lasted),
                 None => seen.stale = seen.stale.max(lasted),
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn a_ready_that_outlasts_what_the_brokers_say_is_a_lie_and_one_that_outlasts_their_answers_is_stale() {
         let began = Instant::now();
-        let looks = [
+        let samples = [
             (0, Some(true), true),
             (10, Some(false), true),
             (13, Some(false), true),
@@ -150,10 +150,10 @@ mod tests {
             (36, None, true),
             (37, None, false),
         ];
-        let looks =
-            looks.map(|(at, whole, ready)| Look { at: began + Duration::from_secs(at), whole, ready });
+        let samples =
+            samples.map(|(at, whole, ready)| Sample { at: began + Duration::from_secs(at), whole, ready });
         let [broken, lie, stale] = [10, 3, 6].map(Duration::from_secs);
-        assert_eq!(Testimony::of(&looks), Testimony { broken, lie, stale });
+        assert_eq!(Testimony::of(&samples), Testimony { broken, lie, stale });
     }
 
     #[test]

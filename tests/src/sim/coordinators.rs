@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// Name of the topic that holds the groups. The real one can't be made with one partition.
 const TOPIC: &str = "groups";
 /// How long the shell waits for an append, and for a proof of leadership, ms.
-const PATIENCE_MS: u64 = 6_000;
+const TIMEOUT_MS: u64 = 6_000;
 /// How much a log may hold besides twice what is true, bytes: little, so that it is cut often.
 const SPARE_BYTES: usize = 4_000;
 /// Pause before a log that could not be read is read again, ms.
@@ -181,7 +181,7 @@ impl World {
         let ticket = self.clients.ticket();
         self.coordinators.under_way.insert(ticket.0, UnderWay { process, leader_epoch, purpose });
         let input = Box::new(GroupInput::TimedOut { ticket });
-        self.schedule(self.now + PATIENCE_MS, id, Happening::Groups { process, input });
+        self.schedule(self.now + TIMEOUT_MS, id, Happening::Groups { process, input });
         Some((process, ticket))
     }
 
@@ -351,8 +351,8 @@ impl World {
                 Input::Settled { .. }
                 | Input::Metadata(_)
                 | Input::Deleted { .. }
-                | Input::Looked { .. }
-                | Input::Buried { .. }
+                | Input::Peeked { .. }
+                | Input::DeadLetterWritten { .. }
                 | Input::MarkersWritten { .. }
                 | Input::Tick => Ok(()),
             };
@@ -368,7 +368,7 @@ impl World {
         self.note(id, "does", 3, || format!("{action:?}"));
         let Some(partition) = self.groups_partition() else { return Ok(()) };
         match action {
-            Action::Look(_) | Action::Bury(_) => self.serve_workers(id, term, action),
+            Action::Peek(_) | Action::WriteDeadLetter(_) => self.serve_workers(id, term, action),
             Action::Reply { ticket, result } => self.member_answered(ticket, result)?,
             Action::Append { records, snapshot } if records.is_empty() => {
                 self.append_groups(id, term, &snapshot, Purpose::Snapshot);

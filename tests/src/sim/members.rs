@@ -20,7 +20,7 @@ const MEMBERS: usize = 3;
 /// The topics that the group reads, as far as a run creates them.
 const TOPICS: [&str; 2] = ["orders", "returns"];
 /// How long a consumer waits for an answer, ms.
-const PATIENCE_MS: u64 = 3_000;
+const TIMEOUT_MS: u64 = 3_000;
 /// For so long after it asked, whoever was told that it has a partition can be sure of it: a coordinator's clock may be
 /// fast by a twentieth.
 const LEASE_MS: u64 = GROUP_SESSION_MS * 9 / 10;
@@ -171,7 +171,7 @@ impl World {
     pub(crate) fn member_acts(&mut self, which: usize) {
         self.members.fill();
         let member = &mut self.members.list[which];
-        if member.waiting.is_some_and(|(_, since)| since + PATIENCE_MS > self.now) {
+        if member.waiting.is_some_and(|(_, since)| since + TIMEOUT_MS > self.now) {
             return;
         }
         member.waiting = None;

@@ -8,7 +8,9 @@ use super::coordinators::GroupInput;
 use super::world::{Flow, Happening, World};
 use pubsub_core::control::Ticket;
 use pubsub_core::group::coordinator::{Action, Input};
-use pubsub_core::group::work::{Burial, Found, Look, Receipt, Take, Verdicts, WorkRequest, Worked};
+use pubsub_core::group::work::{
+    DeadLetterOutcome, Found, Peek, Receipt, Take, Verdicts, WorkRequest, Worked,
+};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
 use pubsub_core::ids::{BrokerId, GroupId, LeaderEpoch, Offset, TopicId};
 use pubsub_core::invariants::Invariant;
@@ -156,19 +158,20 @@ impl World {
     /// Does what a coordinator wants of the topic that is worked on.
     pub(crate) fn serve_workers(&mut self, id: BrokerId, leader_epoch: LeaderEpoch, action: Action) {
         let (after_ms, input) = match action {
-            Action::Look(look) => {
-                let found = self.look(&look);
-                let waits = !found.more && found.next == look.from;
-                let after_ms = if waits { look.wait_ms } else { self.rng.below(20) };
+            Action::Peek(peek) => {
+                let found = self.peek(&peek);
+                let waits = !found.more && found.next == peek.from;
+                let after_ms = if waits { peek.wait_ms } else { self.rng.below(20) };
                 let found = Some(found).filter(|_| self.rng.below(20) > 0);
-                (after_ms, Input::Looked { look, found })
+                (after_ms, Input::Peeked { peek, found })
             }
-            Action::Bury(hopeless) => {
-                let burial = if self.rng.below(3) == 0 { Burial::Later } else { Burial::Done };
-                if burial == Burial::Done {
-                    self.workers.dead.insert(hopeless.offset);
+            Action::WriteDeadLetter(dead_letter) => {
+                let outcome =
+                    if self.rng.below(3) == 0 { DeadLetterOutcome::Later } else { DeadLetterOutcome::Done };
+                if outcome == DeadLetterOutcome::Done {
+                    self.workers.dead.insert(dead_letter.offset);
                 }
-                (self.rng.below(50), Input::Buried { hopeless, burial })
+                (self.rng.below(50), Input::DeadLetterWritten { dead_letter, outcome })
             }
             _ => return,
         };
@@ -189,9 +192,9 @@ impl World {
         self.schedule(self.now + after_ms.max(1), id, Happening::Groups { process, input });
     }
 
-    fn look(&self, look: &Look) -> Found {
+    fn peek(&self, peek: &Peek) -> Found {
         let end = u64::try_from(self.workers.keys.len()).unwrap_or_default();
-        let from = look.from;
+        let from = peek.from;
         let next = (from + FOUND_MAX).min(end);
         let key = |offset: Offset| usize::try_from(offset).ok().and_then(|at| *self.workers.keys.get(at)?);
         let records = (from..next).map(|offset| (offset, key(offset))).collect();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How long an administrator waits for an answer: longer than a broker tries.
-const PATIENCE: Duration = Duration::from_secs(4);
+const WAIT_MAX: Duration = Duration::from_secs(4);
 /// Longest time that a broker tries.
 const TIMEOUT_MS: u64 = 3_500;
 /// Time between two changes.
@@ -55,7 +55,7 @@ pub async fn change(
             Content::default(),
         ),
     };
-    match http.try_send(method, &url, content, PATIENCE).await {
+    match http.try_send(method, &url, content, WAIT_MAX).await {
         Ok(answer) => sort(&answer),
         Err(error) => unanswered(&error),
     }
@@ -139,7 +139,7 @@ impl Work<'_> {
     /// Returns who holds a topic and who leads it.
     async fn replicas(&self, topic: &str) -> Option<(Vec<u32>, Option<u32>)> {
         let url = format!("{}/admin/topics/{topic}", self.stage.cluster.url(self.route.broker));
-        let answer = self.http.try_send("GET", &url, Content::default(), PATIENCE).await.ok()?;
+        let answer = self.http.try_send("GET", &url, Content::default(), WAIT_MAX).await.ok()?;
         let body: Value = serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)?;
         Some((ids_of(&body["replicas"]), body["leader"].as_u64().and_then(|id| id.try_into().ok())))
     }

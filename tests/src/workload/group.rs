@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long a member waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 100;
 
@@ -55,7 +55,7 @@ impl Work<'_> {
 
     async fn send(&self, method: &str, path: &str, content: Content) -> Option<Answer> {
         let url = format!("{}{path}", self.stage.cluster.url(self.route.broker));
-        self.http.try_send(method, &url, content, PATIENCE).await.ok()
+        self.http.try_send(method, &url, content, WAIT_MAX).await.ok()
     }
 
     fn place(&self, partition: u32) -> Place {
@@ -137,7 +137,7 @@ impl Work<'_> {
         });
         let began = self.stage.clock.now();
         let url = format!("{}/commit", self.stage.cluster.url(self.route.broker));
-        let sent = self.http.try_send("POST", &url, Content::json(body.to_string()), PATIENCE).await;
+        let sent = self.http.try_send("POST", &url, Content::json(body.to_string()), WAIT_MAX).await;
         let outcome = match sent {
             Ok(answer) => super::admin::sort(&answer),
             Err(error) => unanswered(&error),

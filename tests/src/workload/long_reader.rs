@@ -8,7 +8,7 @@ use crate::http::Http;
 use std::time::Duration;
 
 /// How long a reader waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Reads all `places` on one broker from their beginning, again and again, until it is told to stop.
 pub async fn read_again_and_again(stage: Stage, places: Vec<Place>, broker: u32, stop: Stop) -> History {
@@ -22,7 +22,7 @@ pub async fn read_again_and_again(stage: Stage, places: Vec<Place>, broker: u32,
                     "{}/topics/{topic}/records?partition={partition}&from={next}&max_records=1000",
                     stage.cluster.url(broker)
                 );
-                let answer = http.try_send("GET", &url, own_replica(), PATIENCE).await;
+                let answer = http.try_send("GET", &url, own_replica(), WAIT_MAX).await;
                 let Some(answer) = answer.ok().filter(|answer| answer.status == 200) else {
                     tokio::time::sleep(PACE).await;
                     break;

@@ -30,7 +30,7 @@ pub struct Plan {
     /// Time between an acknowledgement and the next request.
     pub pause: Duration,
     /// How long it waits for one answer.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// Seed of its choice of brokers.
     pub seed: u64,
 }
@@ -38,8 +38,8 @@ pub struct Plan {
 impl Plan {
     /// Returns a publisher that sends one record after the other as fast as it can.
     pub fn eager(number: usize, place: Place, seed: u64) -> Self {
-        let (pause, patience) = (Duration::ZERO, Duration::from_secs(8));
-        Self { number, place, batch: 1, retry: Retry::Never, pause, patience, seed }
+        let (pause, timeout) = (Duration::ZERO, Duration::from_secs(8));
+        Self { number, place, batch: 1, retry: Retry::Never, pause, timeout, seed }
     }
 }
 
@@ -96,7 +96,7 @@ async fn one(
     let mut perhaps = None;
     loop {
         let via = route.broker;
-        let sent = Request { place: &plan.place, values: &values, sequence, patience: plan.patience };
+        let sent = Request { place: &plan.place, values: &values, sequence, timeout: plan.timeout };
         let outcome = sent.send(http, &cluster.url(via)).await;
         tries += 1;
         let repeat = sequence.is_some() && !stop.stopped();
@@ -134,17 +134,17 @@ pub struct Request<'a> {
     /// Under which sequence number, if any.
     pub sequence: Option<Sequence>,
     /// How long to wait for the answer.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl Request<'_> {
     /// Sends it to one broker and sorts what came back.
     pub async fn send(&self, http: &Http, url: &str) -> Outcome<u64> {
         // The broker gives up a little earlier, so that its own, more exact answer still arrives.
-        let theirs = self.patience.saturating_sub(Duration::from_millis(300)).as_millis();
+        let theirs = self.timeout.saturating_sub(Duration::from_millis(300)).as_millis();
         let Place { topic, partition } = self.place;
         let url = format!("{url}/topics/{topic}/publish?acks=all&partition={partition}&timeout_ms={theirs}");
-        match http.try_send("POST", &url, self.content(), self.patience).await {
+        match http.try_send("POST", &url, self.content(), self.timeout).await {
             Ok(answer) => {
                 let body = serde_json::from_slice(&answer.body).unwrap_or_default();
                 sort(answer.status, &body, self.values.len(), &answer.to_string())
@@ -187,8 +187,8 @@ fn sort(status: u16, body: &Value, count: usize, shown: &str) -> Outcome<u64> {
 /// Publishes one value to partition 0 of a topic, with plenty of patience.
 pub async fn publish_once(http: &Http, url: &str, topic: &str, value: &str) -> Outcome<u64> {
     let (place, values) = (Place::of(topic, 0), [value.to_owned()]);
-    let patience = Duration::from_secs(8);
-    Request { place: &place, values: &values, sequence: None, patience }.send(http, url).await
+    let timeout = Duration::from_secs(8);
+    Request { place: &place, values: &values, sequence: None, timeout }.send(http, url).await
 }
 
 #[cfg(test)]
@@ -224,7 +224,7 @@ mod tests {
     fn a_sequence_number_travels_in_three_headers() {
         let (place, values) = (Place::of("t", 0), ["v".to_owned()]);
         let sequence = Some(Sequence { producer: Uuid::from_u128(7), number: 3 });
-        let request = Request { place: &place, values: &values, sequence, patience: Duration::from_secs(1) };
+        let request = Request { place: &place, values: &values, sequence, timeout: Duration::from_secs(1) };
         let names: Vec<String> = request.content().headers.into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["content-type", "producer-id", "producer-epoch", "producer-seq"]);
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a reader waits for an answer: longer than a broker waits for records.
-const PATIENCE: Duration = Duration::from_secs(5);
+const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 200;
 /// Time between two looks at the same partition of one replica: records come in handfuls, not one by one.
@@ -54,7 +54,7 @@ pub async fn read(stage: Stage, places: Vec<Place>, from: From, seed: u64, stop:
                 stage.cluster.url(broker)
             );
             let began = stage.clock.now();
-            let answer = http.try_send("GET", &url, content, PATIENCE).await;
+            let answer = http.try_send("GET", &url, content, WAIT_MAX).await;
             let Some(answer) = answer.ok().filter(|answer| answer.status == 200) else {
                 route.failed(&stage.cluster).await;
                 continue;

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Time between two looks at one broker.
 const BETWEEN: Duration = Duration::from_millis(50);
 /// How long a broker may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Watches one broker until told to stop.
 pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
@@ -48,7 +48,7 @@ pub async fn watch(stage: Stage, broker: u32, stop: Stop) -> History {
 }
 
 async fn metadata(http: &Http, url: &str) -> Option<(u64, u64)> {
-    let answer = http.try_send("GET", &format!("{url}/metadata"), Content::default(), PATIENCE).await.ok()?;
+    let answer = http.try_send("GET", &format!("{url}/metadata"), Content::default(), WAIT_MAX).await.ok()?;
     let body: Value = serde_json::from_slice(&answer.body).ok().filter(|_| answer.status == 200)?;
     Some((body["controller_epoch"].as_u64()?, body["version"].as_u64()?))
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// How long a worker waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(6);
+const WAIT_MAX: Duration = Duration::from_secs(6);
 /// How long a broker waits for a record.
 const WAIT_MS: u64 = 200;
 /// Records that are taken at once.
@@ -37,7 +37,7 @@ pub struct Worker {
 pub async fn prepare(http: &Http, url: &str, worker: &Worker) -> anyhow::Result<()> {
     let body = format!(r#"{{"topic": "{}", {SETTINGS}}}"#, worker.topic);
     let url = format!("{url}/groups/{}", worker.group);
-    let answer = http.try_send("PATCH", &url, Content::json(body), PATIENCE).await?;
+    let answer = http.try_send("PATCH", &url, Content::json(body), WAIT_MAX).await?;
     ensure!(answer.status == 200, "{answer}");
     Ok(())
 }
@@ -54,7 +54,7 @@ pub async fn work(stage: Stage, worker: Worker, stop: Stop) -> History {
         let began = stage.clock.now();
         let url = stage.cluster.url(route.broker);
         let sent =
-            http.try_send("POST", &format!("{url}/take"), Content::json(take.to_string()), PATIENCE).await;
+            http.try_send("POST", &format!("{url}/take"), Content::json(take.to_string()), WAIT_MAX).await;
         let taken = sent.ok().filter(|answer| answer.status == 200).map(|answer| answer.json());
         let Some(taken) = taken else {
             route.failed(&stage.cluster).await;
@@ -117,7 +117,7 @@ async fn say(
     });
     let began = stage.clock.now();
     let url = format!("{}/ack", stage.cluster.url(route.broker));
-    let sent = http.try_send("POST", &url, Content::json(body.to_string()), PATIENCE).await;
+    let sent = http.try_send("POST", &url, Content::json(body.to_string()), WAIT_MAX).await;
     let outcome = match &sent {
         Ok(answer) => sort(answer),
         Err(error) => unanswered(error),

@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use std::process::Command;
 
 /// The namespace of one test, with releases in it.
-struct Place {
+struct TestNamespace {
     server: &'static ApiServer,
     namespace: &'static str,
 }
 
-impl Place {
+impl TestNamespace {
     async fn new(namespace: &'static str) -> Self {
         let server = ApiServer::shared().await;
         server.kubectl(&["create", "namespace", namespace]).await.unwrap();
@@ -68,7 +68,7 @@ fn accepts(trusted: &Value, served: &Value, host: &str) -> bool {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
-    let place = Place::new("names").await;
+    let place = TestNamespace::new("names").await;
     let first = place.certificate("ab.example.com").await;
     assert_eq!(first.as_object().unwrap().len(), 3, "brokers do not get the CA's key");
     let long = format!("{0}.{0}.{0}.example.com", "x".repeat(50));
@@ -84,7 +84,7 @@ async fn a_name_that_is_added_later_is_signed_by_the_same_ca() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
-    let place = Place::new("keyless").await;
+    let place = TestNamespace::new("keyless").await;
     let kubectl =
         async |args: &[&str]| place.server.kubectl(&[&["-n", "keyless"], args].concat()).await.unwrap();
     let assert_refused = || {
@@ -108,7 +108,7 @@ async fn a_new_name_is_refused_if_the_key_of_the_ca_is_not_there() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
-    let place = Place::new("expires").await;
+    let place = TestNamespace::new("expires").await;
     let upgrade = |value: &str| place.upgrade("pubsub", &format!("broker.upgradeWhileMissing={value}"));
     place.install("pubsub", "broker.upgradeWhileMissing=true").await;
     assert!(upgrade("true").is_ok(), "a value that is left over does not block an ordinary upgrade");
@@ -127,7 +127,7 @@ async fn the_permission_to_upgrade_while_brokers_are_missing_expires() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
-    let place = Place::new("leaves").await;
+    let place = TestNamespace::new("leaves").await;
     // Where the Job looks that runs before such an upgrade, and what it leaves alone.
     let released = |settings: &str| {
         let objects = place.upgrade("pubsub", settings).unwrap();
@@ -154,7 +154,7 @@ async fn an_operator_that_leaves_namespaces_takes_its_finalizers_off_first() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn an_upgrade_stops_no_brokers_but_all_of_them() {
-    let place = Place::new("scaled").await;
+    let place = TestNamespace::new("scaled").await;
     let upgrade = |replicas: u32| place.upgrade("pubsub", &format!("broker.replicaCount={replicas}"));
     place.install("pubsub", "broker.replicaCount=3").await;
     let scale = async |replicas: &str| {
@@ -175,7 +175,7 @@ async fn an_upgrade_stops_no_brokers_but_all_of_them() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn an_upgrade_waits_for_brokers_that_are_missing_unless_it_brings_them_back() {
-    let place = Place::new("missing").await;
+    let place = TestNamespace::new("missing").await;
     place.install("pubsub", "broker.replicaCount=3").await;
     let ready = async |replicas: u32| {
         let status = json!({"status": {"replicas": 3, "readyReplicas": replicas}}).to_string();
@@ -200,7 +200,7 @@ async fn an_upgrade_waits_for_brokers_that_are_missing_unless_it_brings_them_bac
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn volumes_that_can_not_be_changed_are_refused_with_the_way_to_change_them() {
-    let place = Place::new("volumes").await;
+    let place = TestNamespace::new("volumes").await;
     place.install("pubsub", "persistence.size=10Gi,persistence.storageClass=fast").await;
     let upgrade = |more: &str| place.upgrade("pubsub", &format!("persistence.storageClass=fast{more}"));
     for same in ["", ",persistence.size=10240Mi"] {
@@ -222,7 +222,7 @@ async fn volumes_that_can_not_be_changed_are_refused_with_the_way_to_change_them
 #[ignore = "needs an API server: make operator"]
 async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_finalizers_are_taken_off_at_the_end()
  {
-    let place = Place::new("made").await;
+    let place = TestNamespace::new("made").await;
     let made = || {
         let objects = place.upgrade("pubsub", "tls.enabled=true").unwrap();
         let hook = objects.iter().find(|object| object.annotation("helm.sh/hook") == Some("pre-delete"));
@@ -243,7 +243,7 @@ async fn secret_and_certificate_are_made_once_where_the_cluster_answers_and_fina
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn a_release_whose_only_broker_was_stopped_starts_it_again() {
-    let place = Place::new("stopped").await;
+    let place = TestNamespace::new("stopped").await;
     for replicas in [1, 0] {
         place.install("pubsub", &format!("broker.replicaCount={replicas}")).await;
     }
@@ -253,7 +253,7 @@ async fn a_release_whose_only_broker_was_stopped_starts_it_again() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn two_operators_do_not_look_after_the_same_topics() {
-    let place = Place::new("shared").await;
+    let place = TestNamespace::new("shared").await;
     place.install("pubsub", "operator.watch={shared,a}").await;
     assert!(place.upgrade("pubsub", "operator.watch=own").is_ok(), "it is the same operator");
     for overlap in ["operator.watch=own", "operator.watch=all", "operator.watch={b,a}"] {
@@ -271,7 +271,8 @@ async fn two_operators_do_not_look_after_the_same_topics() {
 #[tokio::test]
 #[ignore = "needs an API server: make operator"]
 async fn only_one_release_enables_tenancy() {
-    let (first, second) = (Place::new("tenancy-first").await, Place::new("tenancy-second").await);
+    let (first, second) =
+        (TestNamespace::new("tenancy-first").await, TestNamespace::new("tenancy-second").await);
     first.install("pubsub", "tenancy.enabled=true").await;
     assert!(first.upgrade("pubsub", "tenancy.enabled=true").is_ok(), "it is the same operator");
     let said = second.upgrade("pubsub", "tenancy.enabled=true").err().unwrap_or_default();

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 static CLUSTER: Shared = Shared::new(Settings::default);
 
 /// Longest wait for what should come at once.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Sends a request about the topic called `name` through broker `via`.
 async fn ask(cluster: &Common, via: u32, method: &str, name: &str, query: &str, body: &Value) -> Answer {
@@ -144,7 +144,7 @@ async fn list(cluster: &Common, via: u32, query: &str) -> Value {
 
 /// Waits until a broker has told this of a topic.
 async fn told(cluster: &Common, via: u32, kind: &str, topic: &str) -> Value {
-    eventually(&format!("broker {via} tells {kind} of {topic}"), PATIENCE, async || {
+    eventually(&format!("broker {via} tells {kind} of {topic}"), WAIT_MAX, async || {
         let mut found = None;
         let mut after = "0".to_owned();
         loop {
@@ -218,7 +218,7 @@ async fn read_until(response: &mut reqwest::Response, text: &mut String, wanted:
             text.push_str(std::str::from_utf8(&chunk.expect("the stream goes on")).unwrap());
         }
     };
-    let read = tokio::time::timeout(PATIENCE, read).await;
+    let read = tokio::time::timeout(WAIT_MAX, read).await;
     assert!(read.is_ok(), "{wanted:?} did not come: {text}");
 }
 

@@ -6,7 +6,7 @@ use pubsub_tests::cluster::await_condition::{eventually, scaled};
 use pubsub_tests::cluster::process::{Process, log_tail};
 use pubsub_tests::cluster::shared::{Shared, alone};
 use pubsub_tests::cluster::topic::{Topic, records_of, unique};
-use pubsub_tests::cluster::{Cluster, Place, Settings, ids_of, ports};
+use pubsub_tests::cluster::{BrokerLayout, Cluster, Settings, ids_of, ports};
 use pubsub_tests::http::{Content, Http};
 use pubsub_tests::workload::load::Load;
 use serde_json::{Value, json};
@@ -21,9 +21,9 @@ fn storage_key(byte: u8) -> String {
 }
 
 /// A place for a broker that is not one of the cluster's own.
-fn stranger(cluster: &Cluster, id: u32, data: &Path) -> Place {
+fn stranger(cluster: &Cluster, id: u32, data: &Path) -> BrokerLayout {
     let (http, peer) = (ports::free(), ports::free());
-    Place {
+    BrokerLayout {
         id,
         http,
         peer,
@@ -35,7 +35,7 @@ fn stranger(cluster: &Cluster, id: u32, data: &Path) -> Place {
     }
 }
 
-async fn assert_refused(cluster: &Cluster, place: &Place, words: &[&str]) {
+async fn assert_refused(cluster: &Cluster, place: &BrokerLayout, words: &[&str]) {
     let mut process: Process = cluster.start_process(place, &cluster.broker_environment(place));
     let status = process.wait_ended(scaled(Duration::from_secs(15))).await;
     let log = log_tail(&place.log, 0, 100);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Publishes a record for one of three keys; each is replaced by the next but two.
 async fn publish(topic: &Topic, numbers: std::ops::Range<u32>) {
@@ -46,7 +46,7 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
     publish(&topic, 1..60).await;
     let newest = [(0, json!("first")), (57, json!(57)), (58, json!(58)), (59, json!(59))];
     for id in [1, 2, 3] {
-        eventually("the newest are left", PATIENCE, async || {
+        eventually("the newest are left", WAIT_MAX, async || {
             let left = left(&topic, id).await?;
             ensure!(is_compacted(&left, &newest), "{left:?} on broker {id}");
             Ok(())
@@ -67,7 +67,7 @@ async fn the_newest_record_of_each_key_is_left_on_every_replica_also_on_one_that
     publish(&topic, 62..90).await;
     let newest = [(0, json!("first")), (87, json!(87)), (88, json!(88)), (89, json!(89))];
     for id in [3, 1, 2] {
-        eventually("the newest are left, also on the new replica", PATIENCE, async || {
+        eventually("the newest are left, also on the new replica", WAIT_MAX, async || {
             let left = left(&topic, id).await?;
             ensure!(is_compacted(&left, &newest), "{left:?} on broker {id}");
             Ok(())

@@ -1004,7 +1004,7 @@ fn the_limits_that_are_documented_are_those_of_the_brokers() {
         limits::BATCH_RECORDS_MAX,
         limits::BATCH_BYTES_MAX,
         limits::LARGE_RECORD_BYTES_MAX,
-        limits::LATER_LARGE_BATCH_BYTES_MAX,
+        limits::DELAY_LARGE_BATCH_BYTES_MAX,
         limits::POLL_BYTES_MAX,
         limits::JSON_DEPTH_MAX,
         limits::LOOKUP_KEY_BYTES_MAX,

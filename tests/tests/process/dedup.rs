@@ -22,7 +22,7 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 const REUSED: &str = "IDEMPOTENCY_KEY_REUSED";
 
 fn body(value: &Value) -> Content {
@@ -73,7 +73,7 @@ async fn records(topic: &Topic, partitions: u32) -> Vec<Value> {
 }
 
 async fn await_records(topic: &Topic, partitions: u32, count: usize) -> Vec<Value> {
-    eventually("the records can be read", PATIENCE, async || {
+    eventually("the records can be read", WAIT_MAX, async || {
         let found = records(topic, partitions).await;
         ensure!(found.len() >= count, "{} records", found.len());
         assert_eq!(found.len(), count, "some records were stored twice");
@@ -260,7 +260,7 @@ async fn a_key_can_be_used_again_after_the_topics_window() {
     let cluster = CLUSTER.get().await;
     let topic = Topic::create(&cluster, 1, "window", "rf=3&dedup_window_ms=50").await;
     send(&topic, 1, "", "a", &body(&json!({"value": 1}))).await.expect(200);
-    eventually("the window has ended", PATIENCE, async || {
+    eventually("the window has ended", WAIT_MAX, async || {
         let answer = send(&topic, 2, "", "a", &body(&json!({"value": 2}))).await;
         ensure!(answer.status == 200 && answer.json()["offset"] == 1, "{answer}");
         Ok(())

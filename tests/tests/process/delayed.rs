@@ -14,14 +14,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn wall_ms() -> i64 {
     i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()).unwrap()
 }
 
 /// Publishes with a delay and returns when the records are due.
-async fn publish_later(topic: &Topic, via: u32, query: &str, content: Content, count: usize) -> i64 {
+async fn publish_delayed(topic: &Topic, via: u32, query: &str, content: Content, count: usize) -> i64 {
     let answer = topic.post(via, query, content).await.unwrap().expect(202);
     assert_eq!((&answer["topic"], &answer["count"]), (&json!(topic.name), &json!(count)), "{answer}");
     answer["due_ms"].as_i64().unwrap()
@@ -33,7 +33,7 @@ fn value(value: impl Into<Value>) -> Content {
 
 /// Returns everything in the topic's partitions once it holds at least `count` records.
 async fn all(topic: &Topic, via: u32, partitions: u32, count: usize) -> Vec<(u32, Stored)> {
-    eventually(&format!("{count} records are there"), PATIENCE, async || {
+    eventually(&format!("{count} records are there"), WAIT_MAX, async || {
         let mut found = Vec::new();
         for partition in 0..partitions {
             let (records, _) = topic.local_partition(via, partition, 0).await?;
@@ -62,7 +62,7 @@ async fn records_of_any_body_come_when_their_delay_is_over_and_not_before() {
     let mut due = BTreeMap::new();
     for (index, (content, values)) in (0..).zip(bodies) {
         let query = format!("?delay_ms={}", 2_000 - 400 * index);
-        let due_ms = publish_later(&topic, 1 + index % 3, &query, content, values.len()).await;
+        let due_ms = publish_delayed(&topic, 1 + index % 3, &query, content, values.len()).await;
         due.extend(values.into_iter().map(|value| (value.to_string(), due_ms)));
     }
     topic.publish(1, "now").await;
@@ -90,7 +90,7 @@ async fn records_of_one_key_with_one_delay_keep_their_order() {
     let topic = Topic::create(&cluster, 1, "ordered", "rf=3").await;
     for number in 0..300_u32 {
         let record = Content::json(json!({"key": "k", "value": number}).to_string());
-        publish_later(&topic, 1 + number % 3, "?delay_ms=1000", record, 1).await;
+        publish_delayed(&topic, 1 + number % 3, "?delay_ms=1000", record, 1).await;
     }
     let found = all(&topic, 1, 1, 300).await;
     let values: Vec<_> = found.iter().map(|(_, record)| record.value.as_u64().unwrap()).collect();
@@ -111,7 +111,7 @@ async fn no_restart_loses_delayed_records_or_has_them_come_early() {
         for (topic, due) in &mut topics {
             for delay_ms in [200, 3_000, 15_000, 20_000, 25_000] {
                 let query = format!("?delay_ms={delay_ms}");
-                due.push(publish_later(topic, round, &query, value(number), 1).await);
+                due.push(publish_delayed(topic, round, &query, value(number), 1).await);
                 number += 1;
             }
         }
@@ -122,7 +122,7 @@ async fn no_restart_loses_delayed_records_or_has_them_come_early() {
     for (index, (topic, due)) in (0_u32..).zip(&topics) {
         let ids: Vec<u32> =
             (0..3).flat_map(|round| (0..5).map(move |at| round * 40 + index * 5 + at)).collect();
-        let found = eventually("every record is there", PATIENCE, async || {
+        let found = eventually("every record is there", WAIT_MAX, async || {
             let (found, _) = topic.local(1, 0).await?;
             let missing = |id: &&u32| !found.iter().any(|record| record.value == **id);
             ensure!(
@@ -148,15 +148,15 @@ async fn records_wait_for_a_partition_without_a_leader_and_are_dropped_with_thei
     let deleted = Topic::create(&cluster, 1, "deleted", "rf=3").await;
     let leader = away.leader().await;
     let [via, other] = cluster.others(leader)[..] else { panic!("three brokers") };
-    publish_later(&away, via, "?delay_ms=4000", value("late"), 1).await;
-    publish_later(&deleted, via, "?delay_ms=4000", value("never"), 1).await;
+    publish_delayed(&away, via, "?delay_ms=4000", value("late"), 1).await;
+    publish_delayed(&deleted, via, "?delay_ms=4000", value("never"), 1).await;
     let http = Http::new();
     let name = &deleted.name;
     http.delete(&format!("{}/admin/topics/{name}", cluster.url(via))).await.unwrap().expect(200);
     http.post(&format!("{}/admin/topics?name={name}&rf=3", cluster.url(via))).await.unwrap().expect(200);
     cluster.kill9(leader);
 
-    eventually("the record of the deleted topic is counted", PATIENCE, async || {
+    eventually("the record of the deleted topic is counted", WAIT_MAX, async || {
         let mut dropped = 0;
         for id in [via, other] {
             let metrics = http.get(&format!("{}/metrics", cluster.url(id))).await?.text();
@@ -184,15 +184,15 @@ async fn keys_find_their_partition_also_if_there_are_more_by_then() {
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let records: Vec<_> = keys.iter().map(|key| json!({"key": key, "value": 1})).collect();
     let records = Content::json(json!({"records": records}).to_string());
-    publish_later(&topic, 1, "?delay_ms=2000", records, keys.len()).await;
-    publish_later(&topic, 1, "?delay_ms=2000&partition=1", value("given"), 1).await;
+    publish_delayed(&topic, 1, "?delay_ms=2000", records, keys.len()).await;
+    publish_delayed(&topic, 1, "?delay_ms=2000&partition=1", value("given"), 1).await;
     // The keys of a client's own batch choose nothing.
     let new =
         (0..).map(|at: u32| format!("new{at}")).find(|key| partition_of_key(key.as_bytes(), 5) >= 2).unwrap();
     let mut batch = BatchBuilder::new();
     batch.push(Some(new.as_bytes()), b"", ValueKind::Json, b"1");
     let batch = batch.build(0, Default::default(), 0).unwrap().bytes().to_vec();
-    publish_later(&topic, 1, "?delay_ms=2000", Content::of(BATCH_MEDIA_TYPE, batch), 1).await;
+    publish_delayed(&topic, 1, "?delay_ms=2000", Content::of(BATCH_MEDIA_TYPE, batch), 1).await;
     let url = format!("{}/admin/topics/{}", cluster.url(1), topic.name);
     let more = Content::json(json!({"partitions": 5}).to_string());
     Http::new().send("PATCH", &url, more).await.unwrap().expect(200);

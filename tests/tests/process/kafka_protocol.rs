@@ -21,7 +21,7 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(settings);
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 
 fn settings() -> Settings {
     Settings { kafka: true, ..Settings::default() }
@@ -77,7 +77,7 @@ fn read_partition<'a, T>(
 
 /// Connects to the leader of a topic's first partition, once it knows where the partition ends.
 async fn to_leader(cluster: &Cluster, topic: &Topic) -> Connection {
-    eventually("the leader serves its partition", PATIENCE, async || {
+    eventually("the leader serves its partition", WAIT_MAX, async || {
         let mut kafka = Connection::open(cluster.place(topic.leader().await).kafka).await?;
         let (code, ..) = offsets::list(&mut kafka, 7, &topic.name, offsets::LATEST).await;
         ensure!(code == 0, "error code {code}");
@@ -102,7 +102,7 @@ async fn with_external_port() -> (Arc<Cluster>, Topic, SocketAddr) {
     assert!(cluster.sigterm(other).await.unwrap().success());
     cluster.start_broker(other);
     cluster.wait_ready().await;
-    eventually("the external port serves the topic", PATIENCE, async || {
+    eventually("the external port serves the topic", WAIT_MAX, async || {
         let (code, ..) = Connection::open(address).await?.fetch(&topic.name, 0, 0).await?;
         ensure!(code == 0, "error code {code}");
         Ok(())

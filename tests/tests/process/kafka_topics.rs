@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 static CLUSTER: Shared = Shared::new(|| Settings { kafka: true, ..Settings::default() });
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// The operations of IncrementalAlterConfigs.
 const SET: i8 = 0;
@@ -201,7 +201,7 @@ async fn led_topic(cluster: &Arc<Cluster>, settings: Pairs<'_>) -> (Topic, Admin
     let created = Admin::at(cluster, 1).await.create(NewTopic::new(&name, settings)).await;
     assert_eq!(created.code, 0, "{}", created.message);
     let topic = Topic::named(cluster, &name);
-    let leader = eventually("the leader serves its partition", PATIENCE, async || {
+    let leader = eventually("the leader serves its partition", WAIT_MAX, async || {
         let mut leader = Admin::at(cluster, topic.leader().await).await;
         ensure!(leader.0.fetch(&name, 0, 0).await?.0 == 0);
         Ok(leader)

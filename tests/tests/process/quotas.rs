@@ -15,7 +15,7 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(settings);
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 const LARGE: usize = 500_000;
 
 /// Checks that a request was refused, with an error that names the tenant and the quota.
@@ -32,7 +32,7 @@ fn assert_refused(answer: Answer, team: &Team, quota: &str) {
 
 /// Repeats a request until its response has a status, and returns that response.
 async fn await_status(status: u16, request: impl AsyncFn() -> Answer) -> Answer {
-    eventually("the response has the status", PATIENCE, async || {
+    eventually("the response has the status", WAIT_MAX, async || {
         let answer = request().await;
         ensure!(answer.status == status, "{answer}");
         Ok(answer)

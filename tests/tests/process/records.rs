@@ -23,13 +23,13 @@ use tokio::process::Command;
 
 static CLUSTER: Shared = Shared::new(|| Settings { kafka: true, ..Settings::default() });
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// Connects to the leader of a topic's first partition, once it serves the partition.
 async fn to_leader(cluster: &Cluster, topic: &Topic) -> Connection {
     let mut connection = Connection::open(cluster.place(topic.leader().await).kafka).await.unwrap();
     let serves = async { while connection.fetch(&topic.name, 0, 0).await.unwrap().0 != 0 {} };
-    tokio::time::timeout(PATIENCE, serves).await.expect("the leader serves its partition");
+    tokio::time::timeout(WAIT_MAX, serves).await.expect("the leader serves its partition");
     connection
 }
 
@@ -50,7 +50,7 @@ async fn json_records(topic: &Topic, via: u32, count: usize) -> Vec<Value> {
     let mut all = Vec::new();
     while all.len() < count {
         let url = topic.url(via, &format!("records?from={}&max_records=1000&wait_ms=1000", all.len()));
-        let page = eventually("a page", PATIENCE, async || {
+        let page = eventually("a page", WAIT_MAX, async || {
             let answer = Http::new().get(&url).await?;
             assert_ne!(answer.status, 500, "{}", answer.text());
             let records = answer.json()["records"].as_array().cloned().unwrap_or_default();
@@ -67,7 +67,7 @@ async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> String {
     let mut command = Command::new(binary("pubsub"));
     command.args(arguments).env("PUBSUB_BROKERS", cluster.urls().join(","));
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = tokio::time::timeout(PATIENCE, output).await.expect("the command ends").unwrap();
+    let output = tokio::time::timeout(WAIT_MAX, output).await.expect("the command ends").unwrap();
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
 }

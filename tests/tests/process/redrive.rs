@@ -24,7 +24,7 @@ use tokio::process::Command;
 
 static CLUSTER: Shared = Shared::new(|| Settings { kafka: true, ..Settings::default() });
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// A group's queue on a topic.
 struct Queue {
@@ -52,7 +52,7 @@ impl Queue {
     async fn send(&self, via: u32, operation: &str, body: Value) -> reqwest::Result<Answer> {
         let (method, path) = operation.split_once(' ').unwrap();
         let content = if body.is_null() { Content::default() } else { Content::json(body.to_string()) };
-        Http::new().try_send(method, &format!("{}{path}", self.cluster.url(via)), content, PATIENCE).await
+        Http::new().try_send(method, &format!("{}{path}", self.cluster.url(via)), content, WAIT_MAX).await
     }
 
     async fn call(&self, operation: &str, body: Value) -> Value {
@@ -67,7 +67,7 @@ impl Queue {
     /// Takes jobs until it has this many.
     async fn take(&self, count: usize) -> Vec<Value> {
         let mut jobs = Vec::new();
-        eventually("the jobs are delivered", PATIENCE, async || {
+        eventually("the jobs are delivered", WAIT_MAX, async || {
             let most = (count - jobs.len()).min(1_000);
             let take = json!({"topic": self.topic.name, "group_id": self.group, "max_records": most, "timeout_ms": 2_000});
             jobs.extend_from_slice(self.call("POST /take", take).await["records"].as_array().unwrap());
@@ -90,7 +90,7 @@ impl Queue {
     async fn fail(&self, count: usize) -> Vec<DeadLetter> {
         let before = self.list(false, 1_000).await.len();
         self.report("dead", &self.take(count).await).await;
-        eventually("the dead letters are written", PATIENCE, async || {
+        eventually("the dead letters are written", WAIT_MAX, async || {
             let letters = self.list(false, 1_000).await;
             ensure!(letters.len() == before + count, "{} dead letters", letters.len());
             Ok(letters)
@@ -162,7 +162,7 @@ impl Queue {
         let mut command = Command::new(binary("pubsub"));
         command.args(line.split(' ')).env("PUBSUB_BROKERS", self.cluster.urls().join(","));
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-        let output = tokio::time::timeout(PATIENCE, output).await.expect("the command ends").unwrap();
+        let output = tokio::time::timeout(WAIT_MAX, output).await.expect("the command ends").unwrap();
         (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 }

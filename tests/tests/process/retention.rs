@@ -17,7 +17,7 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 const MIB: u64 = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A batch of about 100 KiB: 100 records of 1,000 bytes.
 fn batch() -> Vec<u8> {
@@ -57,7 +57,7 @@ async fn a_topic_bounded_in_bytes_keeps_the_newest_and_files_stay_small() {
     let size = u64::try_from(batch().len()).unwrap();
     let bytes = |start: u64, end: u64| (end - start) / 100 * size;
     for id in [1, 2, 3] {
-        let (start, end) = eventually("the log starts later", PATIENCE, async || {
+        let (start, end) = eventually("the log starts later", WAIT_MAX, async || {
             let (start, end) = bounds(&topic, id).await?;
             ensure!(bytes(start, end) <= bound, "{start}..{end} are kept");
             Ok((start, end))
@@ -91,7 +91,7 @@ async fn records_go_once_they_are_too_old_and_offsets_go_on() {
         topic.publish(1, value).await;
     }
     for id in [1, 2, 3] {
-        eventually("everything is too old", PATIENCE, async || {
+        eventually("everything is too old", WAIT_MAX, async || {
             let bounds = bounds(&topic, id).await?;
             ensure!(bounds == (5, 5), "{bounds:?} on broker {id}");
             Ok(())
@@ -118,7 +118,7 @@ async fn a_replica_that_was_away_for_longer_than_records_are_kept_starts_over() 
     cluster.kill9(away);
     topic.wait_isr(others[0], &others).await;
     fill(&topic, others[0], 4 * MIB).await;
-    eventually("all that the replica had is deleted", PATIENCE, async || {
+    eventually("all that the replica had is deleted", WAIT_MAX, async || {
         let (start, _) = bounds(&topic, topic.leader_among(&others).await).await?;
         ensure!(start > before, "the log starts at {start}, it had {before}");
         Ok(())
@@ -126,7 +126,7 @@ async fn a_replica_that_was_away_for_longer_than_records_are_kept_starts_over() 
     .await;
     cluster.start_broker(away);
     topic.wait_isr(others[0], &[1, 2, 3]).await;
-    eventually("it has what the others have", PATIENCE, async || {
+    eventually("it has what the others have", WAIT_MAX, async || {
         let (theirs, mine) = (bounds(&topic, others[0]).await?, bounds(&topic, away).await?);
         ensure!(theirs == mine, "{mine:?}, the others {theirs:?}");
         let (records, _) = topic.local(away, mine.0).await?;

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_MAX: Duration = Duration::from_secs(40);
 const OLD_KEY: &str = "MTExMTExMTExMTExMTExMTExMTExMTExMTExMTExMTE=";
 const NEW_KEY: &str = "MjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjIyMjI=";
 
@@ -99,7 +99,7 @@ async fn an_old_key_can_be_removed_once_the_metric_no_longer_names_it() {
         cluster.sigterm(1).await.unwrap();
         cluster.set_environment(1, &[("PUBSUB_STORAGE_KEY", NEW_KEY), ("PUBSUB_STORAGE_KEYS_OLD", old)]);
         cluster.start_broker(1);
-        eventually("only the new key is in use", PATIENCE, async || {
+        eventually("only the new key is in use", WAIT_MAX, async || {
             let metrics = Http::new().get(&format!("{}/metrics", cluster.url(1))).await?.text().to_string();
             let keys: Vec<_> =
                 metrics.lines().filter(|line| line.starts_with("pubsub_store_key_bytes{")).collect();
@@ -109,7 +109,7 @@ async fn an_old_key_can_be_removed_once_the_metric_no_longer_names_it() {
         .await;
     }
     assert_eq!(inspect(&data, NEW_KEY, &["--verify"]).await.0, Some(0));
-    eventually("the group continues where it was", PATIENCE, async || {
+    eventually("the group continues where it was", WAIT_MAX, async || {
         let polled = topic.poll(1, "group_id=g&consumer_id=c&timeout_ms=2000").await?;
         ensure!(
             polled.text().contains(r#""offset":2000"#) && !polled.text().contains(r#""offset":0"#),
@@ -137,7 +137,7 @@ async fn retention_and_deleting_a_topic_return_disk_space() {
         fill(&topic).await;
         assert!(files_with_records().unwrap() > 0);
         assert!(Http::new().send(method, &url, content).await.unwrap().status < 300);
-        eventually("the segments are deleted", PATIENCE, async || {
+        eventually("the segments are deleted", WAIT_MAX, async || {
             let files = files_with_records()?;
             ensure!(files == 0, "{files} files after {method}");
             Ok(())

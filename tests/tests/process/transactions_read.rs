@@ -20,7 +20,7 @@ use std::time::Duration;
 
 static CLUSTER: Shared = Shared::new(settings);
 
-const PATIENCE: Duration = Duration::from_secs(90);
+const WAIT_MAX: Duration = Duration::from_secs(90);
 /// The committed records of [`Log::mixed`].
 const MIXED: [u64; 5] = [0, 1, 6, 7, 8];
 
@@ -70,7 +70,7 @@ impl Log {
     /// Ends a transaction, and waits for its marker at this offset.
     async fn finish(&self, producer: &mut Transactor, commits: bool, marker: i64) {
         if commits { producer.commit().await } else { producer.abort().await }.unwrap();
-        eventually("the marker is replicated", PATIENCE, async || {
+        eventually("the marker is replicated", WAIT_MAX, async || {
             let end =
                 kafka::list(&mut self.leader().await, &self.topic.name, kafka::UNCOMMITTED, kafka::LATEST)
                     .await?;
@@ -92,7 +92,7 @@ impl Log {
     /// Waits until every broker reports this high watermark over HTTP.
     async fn await_end(&self, end: u64) {
         for via in self.cluster.ids() {
-            eventually("the broker knows the end", PATIENCE, async || {
+            eventually("the broker knows the end", WAIT_MAX, async || {
                 let page = Http::new().get(&self.topic.url(via, "records?from=latest")).await?.json();
                 ensure!(page["high_watermark"] == end && page["next_offset"] == end, "{page}");
                 Ok(())

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 static CLUSTER: Shared = Shared::new(Settings::default);
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A group that works on a topic, through one broker after the other.
 struct Group<'a> {
@@ -62,7 +62,7 @@ impl<'a> Group<'a> {
     }
 
     async fn finishes(&self, offset: i64) {
-        eventually("the records have ended", PATIENCE, async || {
+        eventually("the records have ended", WAIT_MAX, async || {
             ensure!(self.committed().await == offset, "{}", self.described().await);
             Ok(())
         })
@@ -137,7 +137,7 @@ async fn a_worker_that_waits_gets_a_record_when_it_is_published() {
     let topic = Topic::create(&cluster, 1, &unique("work"), "rf=3&partitions=3").await;
     let group = Group::of(&topic);
     let (taken, ()) = tokio::join!(group.take(3, 1, 30_000), async {
-        eventually("the worker waits", PATIENCE, async || {
+        eventually("the worker waits", WAIT_MAX, async || {
             let url = format!("{}/groups/{}", cluster.url(1), group.name);
             let described = group.http.get(&url).await?;
             ensure!(
@@ -162,7 +162,7 @@ async fn a_record_whose_workers_fall_silent_is_dead_after_the_last_try_and_those
     let mut left: BTreeSet<u64> = (0..100).collect();
     let begun = Instant::now();
     while group.committed().await < 99 {
-        assert!(begun.elapsed() < PATIENCE, "{left:?}");
+        assert!(begun.elapsed() < WAIT_MAX, "{left:?}");
         let taken = group.take(1, 100, 1_000).await;
         if !offsets(&taken).contains(&41) {
             left.retain(|offset| !offsets(&taken).contains(offset));
@@ -224,7 +224,7 @@ async fn a_client_that_went_away_loses_no_record_and_no_time() {
         assert!(gone.is_err());
     }
     publish(&topic, 1).await;
-    let taken = eventually("the next one gets it", PATIENCE, async || {
+    let taken = eventually("the next one gets it", WAIT_MAX, async || {
         let taken = group.take(1, 1, 5_000).await;
         ensure!(!offsets(&taken).is_empty(), "{taken}");
         Ok(taken)
@@ -284,7 +284,7 @@ async fn records_of_compressed_and_compacted_logs_are_handed_out() {
     let records: Vec<Value> = (0..400).map(record).collect();
     topic.post(1, "", Content::json(json!({"records": records}).to_string())).await.unwrap().expect(200);
     let mut seen = BTreeSet::new();
-    eventually("each key was handed out", PATIENCE, async || {
+    eventually("each key was handed out", WAIT_MAX, async || {
         let taken = group.take(2, 100, 2_000).await;
         seen.extend(taken["records"].as_array().unwrap().iter().map(|one| one["key"].to_string()));
         if !receipts(&taken).is_empty() {
@@ -329,7 +329,7 @@ async fn of_many_records_every_other_is_acked_and_all_brokers_are_killed_and_non
     let mut seen = BTreeSet::new();
     let begun = Instant::now();
     while seen.len() < 200 {
-        assert!(begun.elapsed() < PATIENCE, "{} came again", seen.len());
+        assert!(begun.elapsed() < WAIT_MAX, "{} came again", seen.len());
         let some = group.take(3, 100, 5_000).await;
         let again: Vec<u64> = offsets(&some).into_iter().filter(|offset| acked.contains(offset)).collect();
         assert!(again.is_empty(), "{again:?} were acked");

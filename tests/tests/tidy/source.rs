@@ -119,7 +119,9 @@ impl Visit<'_> for Collector {
     }
 
     fn visit_impl_item_fn(&mut self, item: &syn::ImplItemFn) {
-        if !is_test_only(&item.attrs) { visit::visit_impl_item_fn(self, item); }
+        if !is_test_only(&item.attrs) {
+            visit::visit_impl_item_fn(self, item);
+        }
     }
 
     fn visit_item_mod(&mut self, module: &syn::ItemMod) {

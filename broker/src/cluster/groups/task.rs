@@ -1,6 +1,6 @@
 //! The task that owns the groups coordinated here.
 
-use super::look::Looks;
+use super::peek::PeekClient;
 use super::replay::load;
 use super::topic::{batches_of, groups_topic, led_by};
 use super::{Answer, GroupsHandle, ONE_TRY, ToGroups, refuse};
@@ -17,7 +17,7 @@ use pubsub_core::group::GroupRequest;
 use pubsub_core::group::coordinator::{Action, Groups, Input};
 use pubsub_core::group::records::Record;
 use pubsub_core::group::transactions::Ending;
-use pubsub_core::group::work::{Burial, Hopeless, Look};
+use pubsub_core::group::work::{DeadLetter, DeadLetterOutcome, Peek};
 use pubsub_core::ids::{BrokerId, LeaderEpoch, Offset, TopicId, TopicPartition};
 use pubsub_core::limits::INBOX_MAX;
 use pubsub_core::partition::Acks;
@@ -40,12 +40,12 @@ const WAITING_MAX: usize = INBOX_MAX;
 /// How often workers' time is looked after.
 const TICK: Duration = Duration::from_millis(100);
 /// Records that wait to be set aside.
-const GRAVES_MAX: usize = 1_024;
+const DEAD_LETTERS_MAX: usize = 1_024;
 
 /// A record that is to be set aside, and who is told how that ended.
-pub(crate) struct Grave {
-    pub(crate) hopeless: Hopeless,
-    pub(crate) reply: oneshot::Sender<Burial>,
+pub(crate) struct DeadLetterJob {
+    pub(crate) dead_letter: DeadLetter,
+    pub(crate) reply: oneshot::Sender<DeadLetterOutcome>,
 }
 
 /// A transaction whose markers are to be written, and who is told when they are.
@@ -56,7 +56,7 @@ pub(crate) struct Decided {
 
 /// What coordinators leave to background tasks, because it needs the service.
 pub(crate) struct Jobs {
-    pub(crate) graves: mpsc::Receiver<Grave>,
+    pub(crate) dead_letter_jobs: mpsc::Receiver<DeadLetterJob>,
     pub(crate) decided: mpsc::Receiver<Decided>,
 }
 
@@ -88,8 +88,8 @@ pub(crate) struct GroupsTask {
     replies: HashMap<Ticket, oneshot::Sender<Answer>>,
     next_ticket: u64,
     started: Instant,
-    looks: Looks,
-    graves: mpsc::Sender<Grave>,
+    peeks: PeekClient,
+    dead_letter_jobs: mpsc::Sender<DeadLetterJob>,
     decided: mpsc::Sender<Decided>,
     expiry_ms: Option<u64>,
 }
@@ -104,9 +104,9 @@ pub(crate) fn task(
     expiry_ms: Option<u64>,
 ) -> (GroupsTask, GroupsHandle, Jobs) {
     let (to_self, inbox) = mpsc::channel(INBOX_MAX);
-    let (graves, to_bury) = mpsc::channel(GRAVES_MAX);
+    let (dead_letter_jobs, to_write) = mpsc::channel(DEAD_LETTERS_MAX);
     let (decided, to_complete) = mpsc::channel(INBOX_MAX);
-    let looks = Looks {
+    let peeks = PeekClient {
         me,
         control: control.clone(),
         replicas: replicas.clone(),
@@ -126,12 +126,12 @@ pub(crate) fn task(
         replies: HashMap::new(),
         next_ticket: 0,
         started: Instant::now(),
-        looks,
-        graves,
+        peeks,
+        dead_letter_jobs,
         decided,
         expiry_ms,
     };
-    (task, handle, Jobs { graves: to_bury, decided: to_complete })
+    (task, handle, Jobs { dead_letter_jobs: to_write, decided: to_complete })
 }
 
 impl GroupsTask {
@@ -323,8 +323,10 @@ impl GroupsTask {
                 }
                 Action::Trim { to } => self.trim(partition, leader_epoch, to),
                 Action::Confirm => self.confirm(partition, leader_epoch),
-                Action::Look(look) => self.look(partition, leader_epoch, look),
-                Action::Bury(hopeless) => self.bury(partition, leader_epoch, hopeless),
+                Action::Peek(peek) => self.peek(partition, leader_epoch, peek),
+                Action::WriteDeadLetter(dead_letter) => {
+                    self.write_dead_letter(partition, leader_epoch, dead_letter)
+                }
                 Action::WriteMarkers(ending) => self.write_markers(partition, ending),
                 Action::Expired(group) => tracing::info!(
                     principal = "system",
@@ -388,21 +390,30 @@ impl GroupsTask {
         });
     }
 
-    fn look(&self, partition: u32, leader_epoch: LeaderEpoch, look: Look) {
-        let looks = self.looks.clone();
+    fn peek(&self, partition: u32, leader_epoch: LeaderEpoch, peek: Peek) {
+        let peeks = self.peeks.clone();
         self.spawn(async move {
-            let found = looks.find(&look).await;
-            ToGroups::Finished(partition, leader_epoch, Box::new(Input::Looked { look, found }), None)
+            let found = peeks.find(&peek).await;
+            ToGroups::Finished(partition, leader_epoch, Box::new(Input::Peeked { peek, found }), None)
         });
     }
 
-    fn bury(&self, partition: u32, leader_epoch: LeaderEpoch, hopeless: Hopeless) {
-        let graves = self.graves.clone();
+    fn write_dead_letter(&self, partition: u32, leader_epoch: LeaderEpoch, dead_letter: DeadLetter) {
+        let dead_letter_jobs = self.dead_letter_jobs.clone();
         self.spawn(async move {
-            let (reply, burial) = oneshot::channel();
-            let sent = graves.send(Grave { hopeless: hopeless.clone(), reply }).await;
-            let burial = if sent.is_ok() { burial.await.unwrap_or(Burial::Later) } else { Burial::Later };
-            ToGroups::Finished(partition, leader_epoch, Box::new(Input::Buried { hopeless, burial }), None)
+            let (reply, outcome) = oneshot::channel();
+            let sent = dead_letter_jobs.send(DeadLetterJob { dead_letter: dead_letter.clone(), reply }).await;
+            let outcome = if sent.is_ok() {
+                outcome.await.unwrap_or(DeadLetterOutcome::Later)
+            } else {
+                DeadLetterOutcome::Later
+            };
+            ToGroups::Finished(
+                partition,
+                leader_epoch,
+                Box::new(Input::DeadLetterWritten { dead_letter, outcome }),
+                None,
+            )
         });
     }
 

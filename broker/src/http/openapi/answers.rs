@@ -73,7 +73,7 @@ pub(super) fn complete(openapi: &mut OpenApi) {
             if admin {
                 also(operation, ErrorCode::BrokerUnreachable);
                 also(operation, ErrorCode::Overloaded);
-                has_patience(operation);
+                has_timeout(operation);
             }
             if path == "/admin/topics" || path.starts_with("/admin/topics/{name}") {
                 also(operation, ErrorCode::TopicOwned);
@@ -207,7 +207,7 @@ fn minds_owner(operation: &mut Operation) {
 }
 
 /// Describes `timeout_ms`, which every admin change has.
-fn has_patience(operation: &mut Operation) {
+fn has_timeout(operation: &mut Operation) {
     let schema = ObjectBuilder::new()
         .schema_type(Type::Integer)
         .format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)))

@@ -6,7 +6,7 @@ use super::options::PublishOptions;
 use crate::http::serve::Call;
 use crate::service::error::{ServiceError, ServiceResult};
 use pubsub_core::dedup::fingerprint::Fingerprint;
-use pubsub_core::later::records::Schedule;
+use pubsub_core::delay::records::Schedule;
 use pubsub_core::wire::client::PRODUCER_ID_HEADER;
 use pubsub_core::wire::dedup::{IDEMPOTENCY_KEY_HEADER, check_idempotency_key};
 

@@ -9,9 +9,9 @@ use crate::service::topics::Topic;
 use axum::response::{IntoResponse, Response};
 use futures::future::join_all;
 use http::StatusCode;
+use pubsub_core::delay::partition_of;
+use pubsub_core::delay::records::{Schedule, Wait, bytes_max, wait};
 use pubsub_core::ids::{At, TopicPartition};
-use pubsub_core::later::partition_of;
-use pubsub_core::later::records::{Schedule, Wait, bytes_max, wait};
 use pubsub_core::record::Batch;
 use pubsub_core::wire::client::PRODUCER_ID_HEADER;
 use pubsub_core::wire::delayed::Scheduled;
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 /// Where records wait that are published with a delay.
-struct Place {
+struct DelayTarget {
     topic: Topic,
     schedule: Schedule,
     /// The id with which the records of the request can be cancelled.
@@ -48,7 +48,11 @@ impl Stored {
 
 impl Publish<'_> {
     /// Has the records of a request wait.
-    pub(super) async fn later(&self, body: Body<'_>, schedule: Schedule) -> ServiceResult<Response> {
+    pub(super) async fn publish_delayed(
+        &self,
+        body: Body<'_>,
+        schedule: Schedule,
+    ) -> ServiceResult<Response> {
         if self.producer.is_some() {
             let msg = "Producer-Id cannot be combined with delay_ms or deliver_at_ms";
             return Err(ServiceError::field("value_error", &["header", PRODUCER_ID_HEADER], msg));
@@ -89,15 +93,20 @@ impl Publish<'_> {
     }
 
     /// Returns the internal topic; the first request has the cluster make it, and waits.
-    async fn place(&self, schedule: Schedule) -> ServiceResult<Place> {
+    async fn place(&self, schedule: Schedule) -> ServiceResult<DelayTarget> {
         self.app.allow_queues().await?;
         let (topic, known_at) = self.app.delay_topic(self.deadline).await?;
         let id = self.claim.map_or_else(Uuid::new_v4, |claim| claim.request_id(topic.id));
-        Ok(Place { topic, schedule, id: self.cx.own_publish(id), known_at })
+        Ok(DelayTarget { topic, schedule, id: self.cx.own_publish(id), known_at })
     }
 
     /// Puts records where they wait, given the index of the first one in the request.
-    async fn put(&self, place: &Place, records: &[NewRecord<'_>], first: usize) -> ServiceResult<Stored> {
+    async fn put(
+        &self,
+        place: &DelayTarget,
+        records: &[NewRecord<'_>],
+        first: usize,
+    ) -> ServiceResult<Stored> {
         let among = self.wanted.partition.is_none().then(|| self.layout.partitions());
         let batches = self.batches(records, first)?.into_iter();
         let puts = batches.map(|(partition, batch, _)| self.put_batch(place, partition, among, batch));
@@ -111,7 +120,7 @@ impl Publish<'_> {
 
     async fn put_batch(
         &self,
-        place: &Place,
+        place: &DelayTarget,
         partition: u32,
         keyed_among: Option<u32>,
         batch: Batch,

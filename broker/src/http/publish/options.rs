@@ -4,9 +4,9 @@ use crate::http::admin::create::partitioner;
 use crate::http::serve::Call;
 use crate::http::serve::query::Query;
 use crate::service::error::{ServiceError, ServiceResult};
+use pubsub_core::delay::records::Schedule;
 use pubsub_core::ids::Offset;
-use pubsub_core::later::records::Schedule;
-use pubsub_core::limits::{LATER_DELAY_MS_MAX, PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
+use pubsub_core::limits::{DELAY_MS_MAX, PUBLISH_TIMEOUT_MS_DEFAULT, REQUEST_TIMEOUT_MS_MAX};
 use pubsub_core::partition::Acks;
 use pubsub_core::wire::admin::Partitioner;
 use pubsub_core::wire::client::EXPECTED_OFFSET_HEADER;
@@ -68,7 +68,7 @@ pub(super) fn wanted(call: &Call) -> ServiceResult<PublishOptions> {
 
 /// Reads `delay_ms` and `deliver_at_ms`.
 fn schedule(query: &mut Query<'_>) -> Option<Schedule> {
-    let delay_ms = query.number("delay_ms", 0, LATER_DELAY_MS_MAX);
+    let delay_ms = query.number("delay_ms", 0, DELAY_MS_MAX);
     let Some(due_ms) = query.number("deliver_at_ms", 0, i64::MAX) else {
         return delay_ms.filter(|delay| *delay > 0).map(Schedule::After);
     };
@@ -79,7 +79,7 @@ fn schedule(query: &mut Query<'_>) -> Option<Schedule> {
         Some((Unit::Seconds | Unit::Microseconds | Unit::Nanoseconds, ms)) => {
             format!("the time must be in milliseconds since 1970: you probably meant {ms}")
         }
-        _ if due_ms > now_ms.saturating_add_unsigned(LATER_DELAY_MS_MAX) => {
+        _ if due_ms > now_ms.saturating_add_unsigned(DELAY_MS_MAX) => {
             format!("the time can be at most 30 days ahead; the broker's time is {now_ms}")
         }
         Some((Unit::Milliseconds, _)) | None => return Some(Schedule::At { due_ms, now_ms }),

@@ -7,7 +7,7 @@ use crate::service::memory::{Memory, RequestLease};
 use http::HeaderMap;
 use pubsub_core::dedup::fingerprint::{TRACEPARENT, TRACESTATE};
 use pubsub_core::limits::{
-    BATCH_RECORDS_MAX, KEY_AND_HEADERS_BYTES_MAX, LATER_BATCH_BYTES_MAX, LATER_LARGE_BATCH_BYTES_MAX,
+    BATCH_RECORDS_MAX, DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX, KEY_AND_HEADERS_BYTES_MAX,
     TRACE_HEADER_BYTES_MAX,
 };
 use pubsub_core::record::{Batch, BatchBuilder, Record};
@@ -53,7 +53,7 @@ impl Trace {
     /// Returns a plain batch with the context in its records; `None` if that adds nothing, or too much for a batch.
     pub(super) fn added_to(&self, plain: &Batch, record_bytes_max: usize) -> Option<Batch> {
         // The limits of delayed records are the lowest. An ordinary batch must not become a large one, which older clients refuse.
-        let bytes_max = if plain.is_large() { LATER_LARGE_BATCH_BYTES_MAX } else { LATER_BATCH_BYTES_MAX };
+        let bytes_max = if plain.is_large() { DELAY_LARGE_BATCH_BYTES_MAX } else { DELAY_BATCH_BYTES_MAX };
         let mut builder = BatchBuilder::new();
         if let Some(producer) = plain.producer() {
             builder.producer(producer);

@@ -1,6 +1,6 @@
 //! Confirming that a topic is empty, before a conditional deletion.
 
-use crate::cluster::delayed::{Led, later_topic};
+use crate::cluster::delayed::{Led, delay_topic_name};
 use crate::peer::link::LinkError;
 use crate::service::Service;
 use crate::service::describe::describe_partitions;
@@ -8,8 +8,8 @@ use crate::service::error::{ServiceError, ServiceResult, topic_not_found, unavai
 use bytes::Bytes;
 use futures::future::join_all;
 use pubsub_core::control::image::{Image, TopicEntry};
+use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{BrokerId, LeaderEpoch, TopicId, TopicName, TopicPartition};
-use pubsub_core::later::partition_of;
 use pubsub_core::peer::Request;
 use pubsub_core::wire::admin::{PartitionDescription, TopicDescription};
 use pubsub_core::wire::error::ErrorCode;
@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a leader may take to say what it holds.
-const LOOK_WAIT: Duration = Duration::from_millis(1_000);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Asks the leader of every partition whether it holds no record, and returns who said so in which term.
 pub(super) async fn empty(
@@ -76,11 +76,11 @@ async fn require_no_delayed(
     topic: TopicId,
     entry: &TopicEntry,
 ) -> ServiceResult<()> {
-    let Some((later, _)) = image.topic_by_name(later_topic()) else { return Ok(()) };
+    let Some((delays, _)) = image.topic_by_name(delay_topic_name()) else { return Ok(()) };
     let partitions = (0..).zip(&entry.partitions).map(|(partition, _)| TopicPartition { topic, partition });
     let places: BTreeSet<u32> = partitions.map(partition_of).collect();
     let counts = places.into_iter().map(async |partition| {
-        let place = TopicPartition { topic: later, partition };
+        let place = TopicPartition { topic: delays, partition };
         let entry = image.partition(place)?;
         delayed(service, entry.leader?, (place, entry.leader_epoch), topic).await
     });
@@ -105,10 +105,10 @@ async fn require_no_delayed(
 async fn delayed(service: &Service, leader: BrokerId, led: Led, topic: TopicId) -> Option<usize> {
     let inner = &service.broker.inner;
     if leader == service.id {
-        return tokio::time::timeout(LOOK_WAIT, inner.delayed.waiting_for(led, topic)).await.ok()?;
+        return tokio::time::timeout(QUERY_TIMEOUT, inner.delayed.waiting_for(led, topic)).await.ok()?;
     }
     let body = Bytes::from(serde_json::to_vec(&(led, topic)).expect("plain data"));
-    match inner.questions.ask(leader, Kind::Delayed, [body, Bytes::new()], LOOK_WAIT).await {
+    match inner.questions.ask(leader, Kind::Delayed, [body, Bytes::new()], QUERY_TIMEOUT).await {
         Ok(answer) => serde_json::from_slice(&answer).ok()?,
         // An older broker cannot count them, and deletions must keep working during an upgrade.
         Err(LinkError::Older) => Some(0),
@@ -135,7 +135,7 @@ async fn said(
         return describe_partitions(service, topic, entry);
     }
     let request = Request::Describe(entry.name.clone());
-    let described = service.query_peer::<TopicDescription>(broker, &request, LOOK_WAIT).await.ok();
+    let described = service.query_peer::<TopicDescription>(broker, &request, QUERY_TIMEOUT).await.ok();
     described
         .filter(|described| described.id == topic)
         .map(|described| described.partitions)

@@ -8,9 +8,9 @@ use crate::service::Service;
 use crate::service::context::Context;
 use crate::service::error::{ServiceResult, unavailable, unreadable};
 use pubsub_core::backup::{DelayedImport, DelayedPage, ImportError, split_cursor};
+use pubsub_core::delay::partition_of;
 use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::later::partition_of;
-use pubsub_core::limits::{LATER_TOPIC, LOAD_BYTES_MAX};
+use pubsub_core::limits::{DELAY_TOPIC, LOAD_BYTES_MAX};
 use pubsub_core::peer::Request;
 use pubsub_core::quota::Rate;
 use pubsub_core::wire::error::ErrorCode;
@@ -21,7 +21,7 @@ pub(crate) async fn export(service: &Service, cx: &Context, cursor: u64) -> Serv
     let (partition, from) = split_cursor(cursor);
     allow_export(service).await?;
     service.admit_read(cx, &[], Instant::now()).await?;
-    let Some(topic) = internal_topic(service, LATER_TOPIC).await? else {
+    let Some(topic) = internal_topic(service, DELAY_TOPIC).await? else {
         return Ok(DelayedPage::default());
     };
     let partition = TopicPartition { topic, partition };
@@ -73,11 +73,11 @@ pub(crate) async fn import(
         ))
     })?;
     let to = topic.partition(first.partition)?;
-    let (later, known_at) = service.delay_topic(Instant::now() + COMMIT_WAIT / 4).await?;
+    let (delays, known_at) = service.delay_topic(Instant::now() + COMMIT_WAIT / 4).await?;
     let batch = import.to_batch(to, known_at, crate::clock::trusted_ms()).map_err(|error| invalid(&error))?;
     service.admit_publish(cx, name, batch.bytes().len())?;
     let end = u64::from(import.sequence) + u64::from(batch.count());
-    match service.append_internal(&later, partition_of(to), batch, COMMIT_WAIT).await {
+    match service.append_internal(&delays, partition_of(to), batch, COMMIT_WAIT).await {
         Ok(_) => {}
         // Sequences are contiguous: if later ones are stored, these are too.
         Err(error) if error.code() == ErrorCode::DuplicateSequence => {}

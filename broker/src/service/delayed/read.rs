@@ -1,8 +1,8 @@
 //! Reading pending records from this broker's replica of the internal topic.
 
 use crate::cluster::broker::Broker;
+use pubsub_core::delay::records::Waiting;
 use pubsub_core::ids::{Offset, TopicPartition};
-use pubsub_core::later::records::Waiting;
 use pubsub_core::record::Batch;
 use std::collections::BTreeMap;
 

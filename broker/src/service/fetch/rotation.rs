@@ -193,7 +193,7 @@ impl Reading<'_> {
 
     pub(super) async fn run(&self, cursors: Vec<Cursor>, until: Instant, reserves: bool) -> Filled {
         let mut slots: Vec<Slot> = cursors.into_iter().map(Slot::new).collect();
-        let give_up = until.max(Instant::now() + self.patience);
+        let give_up = until.max(Instant::now() + self.retry_for);
         let mut filled = Filled { bytes_max: self.bytes_max, ..Filled::default() };
         loop {
             self.authorize(&mut slots);

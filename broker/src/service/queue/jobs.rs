@@ -1,7 +1,7 @@
 //! Reading the records that a coordinator has handed to a worker.
 
 use super::Taking;
-use crate::service::fetch::{Cursor, PATIENCE, Reading};
+use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::memory::Lease;
 use crate::service::page::Indexed;
 use pubsub_core::group::work::{Receipt, Verdicts};
@@ -126,7 +126,7 @@ async fn page(
         ..Reading::of(&taking.service, &taking.topic, &taking.cx)
     };
     let cursor = Cursor::new(place, first.offset);
-    let page = Arc::new(Indexed::from(reading.page(cursor, Instant::now() + PATIENCE).await.ok()?));
+    let page = Arc::new(Indexed::from(reading.page(cursor, Instant::now() + WAIT_MAX).await.ok()?));
     if page.reach.end > last.saturating_add(1) {
         taking.service.pages.keep(place, &page);
     }

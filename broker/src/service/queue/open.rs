@@ -2,7 +2,7 @@
 
 use crate::service::Service;
 use crate::service::context::Context;
-use crate::service::coordinator::{patience, unexpected_reply};
+use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult, group as group_error};
 use pubsub_core::group::work::jobs::{JOB_CONTROL_LEVEL, JobId, JobOperation, JobState};
 use pubsub_core::group::{GroupError, GroupReply, GroupRequest};
@@ -31,7 +31,7 @@ pub(crate) async fn list(
     service.require_level(JOB_CONTROL_LEVEL, "listing jobs").await?;
     let operation = JobOperation::List { state, after, limit };
     let request = GroupRequest::Jobs { group: group.clone(), topic: topic.id, operation };
-    let GroupReply::Jobs { jobs, more } = service.group(request, patience()).await? else {
+    let GroupReply::Jobs { jobs, more } = service.group(request, coordinator_deadline()).await? else {
         return Err(unexpected_reply());
     };
     Ok(JobList::new(group.into(), topic.name.to_string(), jobs, more, crate::clock::trusted_ms()))
@@ -61,7 +61,7 @@ pub(crate) async fn retry(
     // The audit line is written even if the client disconnects.
     let (service, cx, name) = (service.clone(), cx.clone(), group.clone());
     let task = tokio::spawn(async move {
-        let reply = service.group(request, patience()).await;
+        let reply = service.group(request, coordinator_deadline()).await;
         cx.audit(ACTION, name.as_str(), reply.as_ref().err());
         reply
     });

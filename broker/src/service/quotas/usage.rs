@@ -1,7 +1,7 @@
 //! What tenants use: measuring it here, exchanging it with other brokers, and showing it.
 
 use super::holders;
-use crate::cluster::delayed::later_topic;
+use crate::cluster::delayed::delay_topic_name;
 use crate::metrics::QuotaLabel;
 use crate::service::Service;
 use futures::future::join_all;
@@ -79,7 +79,7 @@ impl Service {
                 *topics.entry(at.topic).or_default() += bytes;
             }
         }
-        if image.topic_by_name(later_topic()).is_some() {
+        if image.topic_by_name(delay_topic_name()).is_some() {
             for (at, waiting) in self.broker.inner.delayed.bytes_by_topic(DELAYED_WAIT).await {
                 let replicas = image
                     .partition(at)

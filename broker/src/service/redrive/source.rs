@@ -2,9 +2,9 @@
 
 use crate::service::Service;
 use crate::service::context::{Context, SYSTEM};
-use crate::service::coordinator::{patience, unexpected_reply};
+use crate::service::coordinator::{coordinator_deadline, unexpected_reply};
 use crate::service::error::{ServiceError, ServiceResult, unavailable};
-use crate::service::fetch::{Cursor, PATIENCE, Reading};
+use crate::service::fetch::{Cursor, Reading, WAIT_MAX};
 use crate::service::memory::Lease;
 use crate::service::topics::Topic;
 use futures::{StreamExt, TryStreamExt};
@@ -152,7 +152,7 @@ impl Source<'_> {
     pub(super) async fn ask(&self, operation: Operation) -> ServiceResult<Outcome> {
         let (group, topic) = (self.group.clone(), self.topic.name.clone());
         let ledger = LedgerId { group, topic, dead_letter_topic: self.dead_letters.id };
-        match self.service.group(GroupRequest::Redrive { ledger, operation }, patience()).await? {
+        match self.service.group(GroupRequest::Redrive { ledger, operation }, coordinator_deadline()).await? {
             GroupReply::Redrive { outcome } => Ok(outcome),
             _ => Err(unexpected_reply()),
         }
@@ -217,7 +217,7 @@ impl Source<'_> {
         let topics = std::slice::from_ref(&self.dead_letters);
         let reading = Reading {
             bytes_max: page.bytes,
-            patience: PATIENCE,
+            retry_for: WAIT_MAX,
             ..Reading::exact(self.service, topics, &SYSTEM)
         };
         let mut done = 0;

@@ -146,7 +146,7 @@ async fn use_and_close(opened: Opened, expected: &Expected) -> anyhow::Result<Ou
     let healed = heal(&opened.store, expected).await;
     let after = answers(&opened).await;
     drop(opened.meta);
-    let closed = opened.store.close(PATIENCE).await;
+    let closed = opened.store.close(WAIT_MAX).await;
 
     for (question, answer) in before.iter().chain(&after).filter(|(_, answer)| answer.is_some()) {
         // Until an outdated catalog is detected, retention may delete too little.
@@ -201,7 +201,7 @@ async fn a_replica_that_is_wrongly_listed_as_dropped_keeps_its_segments() {
         .execute_batch("INSERT INTO dropped VALUES (1)")
         .unwrap();
 
-    let error = tokio::time::timeout(PATIENCE, opened.store.failed()).await.unwrap();
+    let error = tokio::time::timeout(WAIT_MAX, opened.store.failed()).await.unwrap();
     assert!(matches!(*error, StoreError::CorruptCatalog { .. }), "{error}");
     drop(opened);
     assert!(open_small(config(dir.path())).unwrap_err().is_corruption());

@@ -59,7 +59,7 @@ async fn one_who_reads_for_long_holds_nobody_up_and_the_log_is_short_again_after
         write(&opened.store, through_head(A, base)).await.unwrap();
     }
     assert!(opened.store.stats().wal_bytes > 32 << 20);
-    assert!(started.elapsed() < PATIENCE);
+    assert!(started.elapsed() < WAIT_MAX);
     reader.execute_batch("COMMIT").unwrap();
     for base in 40..44 {
         write(&opened.store, through_head(A, base)).await.unwrap();
@@ -87,7 +87,7 @@ async fn a_failure_while_the_log_is_brought_in_ends_the_writer() {
             break;
         }
     }
-    let why = tokio::time::timeout(PATIENCE, opened.store.failed()).await.unwrap();
+    let why = tokio::time::timeout(WAIT_MAX, opened.store.failed()).await.unwrap();
     assert!(matches!(*why, StoreError::CorruptCatalog { .. }), "{why}");
     assert!(last.is_err(), "what came later is not answered for");
 }
@@ -100,7 +100,7 @@ async fn what_a_closed_volume_holds_lies_in_its_two_files() {
     let Opened { meta, store, events, .. } = opened;
     drop(events);
     drop(meta);
-    store.close(PATIENCE).await.unwrap();
+    store.close(WAIT_MAX).await.unwrap();
     for name in ["pubsub.sqlite-wal", "meta.sqlite-wal"] {
         let left = std::fs::metadata(dir.path().join(name)).map_or(0, |found| found.len());
         assert_eq!(left, 0, "{name}");

@@ -7,7 +7,7 @@ use std::io::BufRead;
 
 /// Position in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum ParserState {
     /// Before an array, or after one.
     Outside,
     /// Before the first element.
@@ -25,13 +25,13 @@ pub(super) struct Elements<R> {
     used: usize,
     /// Why no text follows: the end of the input, or an error.
     end: Option<Result<(), String>>,
-    place: Place,
+    place: ParserState,
 }
 
 impl<R: BufRead> Elements<R> {
     pub(super) fn new(source: R, encoding: &'static Encoding) -> Self {
         let decoder = encoding.new_decoder_with_bom_removal();
-        Self { source, decoder, text: String::new(), used: 0, end: None, place: Place::Outside }
+        Self { source, decoder, text: String::new(), used: 0, end: None, place: ParserState::Outside }
     }
 
     /// Returns whether the next element may have to wait for input.
@@ -42,21 +42,21 @@ impl<R: BufRead> Elements<R> {
     /// Returns the next element, or `None` after the last.
     pub(super) fn next(&mut self) -> Result<Option<Vec<u8>>, Refusal> {
         loop {
-            while self.place == Place::Outside {
+            while self.place == ParserState::Outside {
                 match self.byte()? {
                     None => return Ok(None),
-                    Some(b'[') => self.place = Place::Opened,
+                    Some(b'[') => self.place = ParserState::Opened,
                     Some(byte) if byte.is_ascii_whitespace() => {}
                     Some(_) => return Err(Refusal::new("unexpected text after the JSON array")),
                 }
             }
             let (element, last) = self.element()?;
-            let next = if last == b']' { Place::Outside } else { Place::Continued };
+            let next = if last == b']' { ParserState::Outside } else { ParserState::Continued };
             let before = std::mem::replace(&mut self.place, next);
             if !element.is_empty() {
                 return Ok(Some(element));
             }
-            if (before, next) != (Place::Opened, Place::Outside) {
+            if (before, next) != (ParserState::Opened, ParserState::Outside) {
                 return Err(Refusal::new("the JSON array has an extra comma"));
             }
         }

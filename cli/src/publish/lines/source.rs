@@ -37,7 +37,7 @@ impl<R: Read> Source<R> {
 
     /// Returns whether the text begins with `[`. Call it first; it consumes nothing.
     pub(super) fn begins_array(&mut self) -> Result<bool, Error> {
-        self.look()?;
+        self.peek()?;
         self.begun = true;
         // Byte-order marks and the zero bytes of UTF-16 are skipped like white space.
         let is_text = |byte: &u8| byte.is_ascii_graphic();
@@ -66,7 +66,7 @@ impl<R: Read> Source<R> {
         let unread = |error: Error| Refusal::new(error.to_string());
         let is_first = !std::mem::replace(&mut self.begun, true);
         if is_first && !self.reading.binary {
-            self.look().map_err(unread)?;
+            self.peek().map_err(unread)?;
         }
         if self.reading.whole && !is_first {
             return Ok(None);
@@ -93,7 +93,7 @@ impl<R: Read> Source<R> {
     }
 
     /// Finds out how the text is encoded and which line ends it has, and begins anew.
-    fn look(&mut self) -> Result<(), Error> {
+    fn peek(&mut self) -> Result<(), Error> {
         let line = self.read_line()?;
         let marked = Encoding::for_bom(&line).map(|(encoding, _)| encoding);
         self.encoding = marked.or(self.reading.encoding).or_else(|| unmarked_utf16(&line)).unwrap_or(UTF_8);

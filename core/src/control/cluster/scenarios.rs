@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::control::QUEUES_LEVEL;
-use crate::limits::{LATER_PARTITIONS, LATER_TOPIC};
+use crate::limits::{DELAY_PARTITIONS, DELAY_TOPIC};
 
 #[test]
 fn a_single_voter_is_controller_and_active_without_waiting() {
@@ -363,12 +363,12 @@ fn delayed_records_get_their_internal_topic_once_all_brokers_can_publish_them() 
     cluster.run(1_000);
     let replicas = |cluster: &Cluster| {
         let image = cluster.image(1);
-        let of_later = image.partitions().filter(|(_, topic, _)| topic.name.as_str() == LATER_TOPIC);
+        let of_later = image.partitions().filter(|(_, topic, _)| topic.name.as_str() == DELAY_TOPIC);
         of_later.map(|(_, _, entry)| entry.replicas.len()).collect::<Vec<_>>()
     };
     assert!(replicas(&cluster).is_empty());
     cluster.give(b(2), Input::Need { level: QUEUES_LEVEL });
-    cluster.until(5_000, |cluster| replicas(cluster) == [3; LATER_PARTITIONS as usize]);
+    cluster.until(5_000, |cluster| replicas(cluster) == [3; DELAY_PARTITIONS as usize]);
 }
 
 #[test]

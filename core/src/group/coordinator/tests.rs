@@ -67,7 +67,7 @@ impl World {
                 Action::Reply { result, .. } => answer = Some(result),
                 Action::Expired(group) => self.expired.push(group),
                 Action::WriteMarkers(ending) => self.endings.push(ending),
-                Action::Reload | Action::Look(_) | Action::Bury(_) => {
+                Action::Reload | Action::Peek(_) | Action::WriteDeadLetter(_) => {
                     panic!("nothing failed, and nobody works")
                 }
             }
@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Joins as one that fences whoever had its name; returns the epoch, the partitions, and those of them that others set.
-    fn join_anew(&mut self, now: Mono, consumer: &str, partitions: u32) -> (u64, Vec<u32>, Vec<u32>) {
+    fn join_as_new(&mut self, now: Mono, consumer: &str, partitions: u32) -> (u64, Vec<u32>, Vec<u32>) {
         match self.ask(now, join(consumer, partitions, None, true)).unwrap() {
             GroupReply::Joined { member_epoch, partitions, by_others, .. } => {
                 (member_epoch, partitions.into_iter().map(|(no, _)| no).collect(), by_others)
@@ -233,7 +233,7 @@ fn a_member_that_begins_anew_keeps_its_partitions_and_fences_who_had_its_name() 
     let mut world = World::default();
     let (old, _) = world.join_with(0, "a", 4, None).unwrap();
     assert_eq!(world.join(1, "b", 4), Ok(vec![]), "a second member waits for its share");
-    let (new, kept, _) = world.join_anew(2, "a", 4);
+    let (new, kept, _) = world.join_as_new(2, "a", 4);
     assert!(new > old);
     assert_eq!(kept, [0, 1]);
     let held = Held { member_epoch: old, owned: Some(vec![0, 1]) };
@@ -249,15 +249,15 @@ fn a_member_that_begins_anew_keeps_its_partitions_and_fences_who_had_its_name() 
 #[test]
 fn a_member_is_told_which_positions_somebody_else_set() {
     let mut world = World::default();
-    let (epoch, _, others) = world.join_anew(0, "a", 1);
+    let (epoch, _, others) = world.join_as_new(0, "a", 1);
     assert_eq!(others, [] as [u32; 0], "nobody has set it");
     world.commit(1, Some("a"), Some(epoch), 5).unwrap();
-    assert_eq!(world.join_anew(2, "a", 1).2, [] as [u32; 0]);
-    let (epoch, _, others) = world.join_anew(2 * GROUP_SESSION_MS, "b", 1);
+    assert_eq!(world.join_as_new(2, "a", 1).2, [] as [u32; 0]);
+    let (epoch, _, others) = world.join_as_new(2 * GROUP_SESSION_MS, "b", 1);
     assert_eq!(others, [0]);
     world.commit(2 * GROUP_SESSION_MS, Some("b"), Some(epoch), 6).unwrap();
     world.fail_over(3 * GROUP_SESSION_MS);
-    assert_eq!(world.join_anew(5 * GROUP_SESSION_MS, "a", 1).2, [0], "the log knows it too");
+    assert_eq!(world.join_as_new(5 * GROUP_SESSION_MS, "a", 1).2, [0], "the log knows it too");
 }
 
 fn reset(offset: i64) -> GroupRequest {
@@ -279,7 +279,7 @@ fn positions_are_reset_only_while_nobody_reads_the_topic() {
     assert_eq!(world.commit(late, Some("a"), Some(epoch), 10), Err(GroupError::Fenced));
     world.fail_over(late);
     assert_eq!(world.position(), 3);
-    assert_eq!(world.join_anew(late, "a", 2).2, [0, 1], "a stream does not go on behind a reset");
+    assert_eq!(world.join_as_new(late, "a", 2).2, [0, 1], "a stream does not go on behind a reset");
 }
 
 #[test]

@@ -9,8 +9,8 @@ mod topic;
 use super::super::queue::{Changes, Dying, Handling, Queue};
 use super::super::records::{self, Finished, Position, Record};
 use super::super::work::{
-    Begin, Burial, Found, Hopeless, Look, Purpose, Receipt, Settings, SettingsChange, Verdicts, WorkRequest,
-    Worked, WorkingOn,
+    Begin, DeadLetter, DeadLetterOutcome, Found, Peek, Purpose, Receipt, Settings, SettingsChange, Verdicts,
+    WorkRequest, Worked, WorkingOn,
 };
 use super::super::{GroupError, GroupReply, Reader};
 use super::{Action, Groups, Waiting};
@@ -302,31 +302,41 @@ impl Groups {
     }
 
     /// Notes what a look found; `None`: nobody could tell.
-    pub(super) fn looked(&mut self, look: &Look, found: Option<&Found>) {
+    pub(super) fn peeked(&mut self, peek: &Peek, found: Option<&Found>) {
         let ordered = !self.without(Weakening::KeysTogether);
-        let TopicPartition { topic: id, partition } = look.place;
-        let of = (look.group.clone(), id);
+        let TopicPartition { topic: id, partition } = peek.place;
+        let of = (peek.group.clone(), id);
         let Some(topic) = self.work.topics.get_mut(&of) else { return };
         let Some(queue) = topic.queues.get_mut(&partition) else { return };
-        match (look.purpose, found) {
-            (Purpose::Probe, Some(found)) => queue.probed(look.from, found),
+        match (peek.purpose, found) {
+            (Purpose::Probe, Some(found)) => queue.probed(peek.from, found),
             (Purpose::Probe, None) => return,
             // Another look has taken its place.
             (Purpose::Scan(scan), _) if scan != topic.scan => return,
             (Purpose::Scan(_), Some(found)) => {
-                queue.found(look.from, found, ordered && topic.settings.ordered)
+                queue.found(peek.from, found, ordered && topic.settings.ordered)
             }
             (Purpose::Scan(_), None) => queue.not_found(),
         }
         self.work.changed.insert((of, partition));
     }
 
-    pub(super) fn buried(&mut self, now: Mono, hopeless: &Hopeless, burial: Burial) {
-        let of = (hopeless.group.clone(), hopeless.place.topic);
-        let partition = hopeless.place.partition;
+    pub(super) fn dead_letter_written(
+        &mut self,
+        now: Mono,
+        dead_letter: &DeadLetter,
+        outcome: DeadLetterOutcome,
+    ) {
+        let of = (dead_letter.group.clone(), dead_letter.place.topic);
+        let partition = dead_letter.place.partition;
         let Some(topic) = self.work.topics.get_mut(&of) else { return };
         if let Some(queue) = topic.queues.get_mut(&partition) {
-            queue.buried(now, (hopeless.offset, hopeless.delivery), burial, &topic.settings);
+            queue.dead_letter_written(
+                now,
+                (dead_letter.offset, dead_letter.delivery),
+                outcome,
+                &topic.settings,
+            );
             self.work.changed.insert((of, partition));
         }
     }
@@ -353,10 +363,10 @@ impl Groups {
             let place = TopicPartition { topic: of.1, partition: *partition };
             let (group, to, by) =
                 (&of.0, &topic.settings.dead_letter_topic, &topic.settings.dead_letter_principal);
-            let hopeless = queue.take_dying().into_iter().map(
+            let dead_letter = queue.take_dying().into_iter().map(
                 |Dying { offset, delivery, attempts, reason, by_worker, successor }| {
                     let (group, to, principal) = (group.clone(), to.clone(), by.clone());
-                    Hopeless {
+                    DeadLetter {
                         group,
                         place,
                         delivery,
@@ -370,7 +380,7 @@ impl Groups {
                     }
                 },
             );
-            self.next.hopeless.extend(hopeless);
+            self.next.dead_letter.extend(dead_letter);
         }
         let (mut served, ack_wait_ms) = (Vec::new(), topic.settings.ack_wait_ms);
         while let Some(taker) = topic.takers.front() {
@@ -382,14 +392,14 @@ impl Groups {
             served.push((taker.ticket, worked));
         }
         topic.dismiss(now, &mut served);
-        let mut looks = topic.look(of, full);
+        let mut peeks = topic.peek(of, full);
         if compact {
-            looks.extend(topic.probe(now, of));
+            peeks.extend(topic.probe(now, of));
         }
-        if !looks.is_empty() {
+        if !peeks.is_empty() {
             let dead_letters_of = self.work.dead_letters_of(of);
-            let complete = |look| Action::Look(Look { dead_letters_of: dead_letters_of.clone(), ..look });
-            actions.extend(looks.into_iter().map(complete));
+            let complete = |peek| Action::Peek(Peek { dead_letters_of: dead_letters_of.clone(), ..peek });
+            actions.extend(peeks.into_iter().map(complete));
         }
         self.work.takers -= served.len();
         served.into_iter().for_each(|(ticket, worked)| self.reply(ticket, Ok(GroupReply::Worked(worked))));

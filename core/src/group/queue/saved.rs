@@ -44,7 +44,7 @@ impl Queue {
     pub(in crate::group) fn import(&mut self, now: Mono, saved: &Progress) {
         let is_new = !self.is_logged();
         // First, so that closing a job does not release others of its key.
-        self.look_anew();
+        self.reset_peek();
         for (first, end) in acknowledged(saved) {
             let open: Vec<Offset> = self.open.range(first..end).map(|(offset, _)| *offset).collect();
             open.into_iter().for_each(|offset| self.close(offset));

@@ -12,9 +12,9 @@ const PROBE_MS: u64 = 1_000;
 
 impl Queue {
     /// Returns from where to look for more; `None` if what is known is enough, or as much as may be kept.
-    pub(in crate::group) fn next_look(&self) -> Option<Offset> {
+    pub(in crate::group) fn next_peek(&self) -> Option<Offset> {
         let wanted = self.free.len() < WORK_AHEAD_MIN || self.has_unknown_keys();
-        (wanted && !self.looking && !self.is_at_limit()).then_some(self.seen)
+        (wanted && !self.is_peeking && !self.is_at_limit()).then_some(self.seen)
     }
 
     fn is_at_limit(&self) -> bool {
@@ -41,7 +41,7 @@ impl Queue {
 
     /// Takes what a look found. One that began elsewhere than the next has to is of a coordinator before.
     pub(in crate::group) fn found(&mut self, from: Offset, found: &Found, ordered: bool) {
-        self.looking = false;
+        self.is_peeking = false;
         if from != self.seen {
             return;
         }
@@ -93,19 +93,19 @@ impl Queue {
 
     /// Notes that a look came to nothing.
     pub(in crate::group) fn not_found(&mut self) {
-        self.looking = false;
+        self.is_peeking = false;
         self.at_end = false;
         self.unreachable = true;
     }
 
-    /// Whether it was added to its topic after the last [`Queue::look_anew`].
+    /// Whether it was added to its topic after the last [`Queue::reset_peek`].
     pub(in crate::group) fn is_new(&self) -> bool {
         !self.attached
     }
 
     /// Forgets what looks have found, as a new coordinator would: other records are wanted, or in another order.
-    pub(in crate::group) fn look_anew(&mut self) {
-        (self.looking, self.at_end, self.unreachable, self.caught_up) = (false, false, false, false);
+    pub(in crate::group) fn reset_peek(&mut self) {
+        (self.is_peeking, self.at_end, self.unreachable, self.caught_up) = (false, false, false, false);
         self.attached = true;
         self.seen = self.floor;
         self.seen_ms = None;

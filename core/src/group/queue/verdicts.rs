@@ -2,9 +2,9 @@
 
 use super::{Open, Queue, State};
 use crate::Mono;
-use crate::group::work::{Burial, Settings};
+use crate::group::work::{DeadLetterOutcome, Settings};
 use crate::ids::Offset;
-use crate::limits::WORK_BURY_AGAIN_MS;
+use crate::limits::WORK_DEAD_LETTER_RETRY_MS;
 
 /// A record that is to be set aside.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,26 +155,28 @@ impl Queue {
     }
 
     /// Notes how setting a record aside ended.
-    pub(in crate::group) fn buried(
+    pub(in crate::group) fn dead_letter_written(
         &mut self,
         now: Mono,
         (offset, delivery): (Offset, u64),
-        burial: Burial,
+        outcome: DeadLetterOutcome,
         settings: &Settings,
     ) {
         let Some(open) = self.open.get(&offset).filter(|open| open.delivery == delivery) else { return };
         let State::Dying { by_worker, .. } = open.state else { return };
-        match burial {
-            Burial::Done => {
+        match outcome {
+            DeadLetterOutcome::Done => {
                 self.counted.dead += 1;
                 self.close(offset);
             }
-            Burial::Gone => {
+            DeadLetterOutcome::Gone => {
                 self.counted.expired += 1;
                 self.close(offset);
             }
-            Burial::Later => self.set(offset, State::Dying { by_worker, until: now + WORK_BURY_AGAIN_MS }),
-            Burial::Never => self.wait(offset, now + settings.backoff.max_ms, false),
+            DeadLetterOutcome::Later => {
+                self.set(offset, State::Dying { by_worker, until: now + WORK_DEAD_LETTER_RETRY_MS })
+            }
+            DeadLetterOutcome::Never => self.wait(offset, now + settings.backoff.max_ms, false),
         }
     }
 }

@@ -88,7 +88,7 @@ pub(super) async fn is_named(world: &World, injection: &Injection, alerts: &Aler
     world.lasts(RECOVERY).await;
 
     within("health, the metric and an alert name the fault", scaled(WORKLOAD_TIMEOUT), async || {
-        let health = world.look(witness, "/healthz/cluster").await?;
+        let health = world.get_json(witness, "/healthz/cluster").await?;
         let faults = health["faults"].as_array().context("health has no faults")?;
         let reported = format!("broker {witness} reports {} with {}", health["status"], health["faults"]);
 

@@ -1,7 +1,7 @@
 //! Consumers that use Kafka's classic protocol, and what a broker's shell does around [`classic::Members`]. They share the group
 //! and its checks with the other consumers.
 
-use super::{LEASE_MS, Member, PATIENCE_MS, consumer, group};
+use super::{LEASE_MS, Member, TIMEOUT_MS, consumer, group};
 use crate::sim::checks::{Checked, ensure};
 use crate::sim::world::World;
 use pubsub_core::control::Ticket;
@@ -220,7 +220,7 @@ impl World {
                         GroupRequest::Join { topic, .. } => Some(*topic),
                         _ => None,
                     };
-                    let (ticket, deadline) = (self.clients.ticket(), self.now + delay_ms + PATIENCE_MS);
+                    let (ticket, deadline) = (self.clients.ticket(), self.now + delay_ms + TIMEOUT_MS);
                     self.members
                         .kafka
                         .asked

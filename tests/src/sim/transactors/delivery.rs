@@ -41,7 +41,7 @@ pub(super) enum Purpose {
     },
     Marker {
         writer: u64,
-        place: Place,
+        place: Participant,
     },
     /// A reader of a group's offsets, and those that were known to be committed when it asked.
     Described {
@@ -51,7 +51,7 @@ pub(super) enum Purpose {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum Participant {
     Partition(TopicPartition),
     Group(GroupId),
 }
@@ -63,7 +63,7 @@ pub(super) struct Writer {
     process: u64,
     term: LeaderEpoch,
     ending: Ending,
-    missing: Vec<Place>,
+    missing: Vec<Participant>,
 }
 
 /// What reaches a broker.
@@ -159,8 +159,8 @@ impl World {
         term: LeaderEpoch,
         ending: Ending,
     ) {
-        let groups = ending.participants.groups.iter().cloned().map(Place::Group);
-        let missing = ending.participants.partitions().map(Place::Partition).chain(groups).collect();
+        let groups = ending.participants.groups.iter().cloned().map(Participant::Group);
+        let missing = ending.participants.partitions().map(Participant::Partition).chain(groups).collect();
         let writer = self.clients.ticket().0;
         self.transactors.writers.insert(writer, Writer { broker, process, term, ending, missing });
         self.write_markers(writer);
@@ -179,10 +179,10 @@ impl World {
         for place in missing.clone() {
             let purpose = Purpose::Marker { writer, place: place.clone() };
             match place {
-                Place::Partition(partition) => {
+                Participant::Partition(partition) => {
                     self.send_to_leader(purpose, partition, marker.batch(0), marker.number)
                 }
-                Place::Group(group) => {
+                Participant::Group(group) => {
                     self.send_to_groups(purpose, GroupRequest::EndOffsets { group, marker })
                 }
             }
@@ -194,7 +194,7 @@ impl World {
         );
     }
 
-    pub(super) fn marker_written(&mut self, writer: u64, place: &Place) {
+    pub(super) fn marker_written(&mut self, writer: u64, place: &Participant) {
         let Entry::Occupied(mut entry) = self.transactors.writers.entry(writer) else { return };
         entry.get_mut().missing.retain(|other| other != place);
         if entry.get().missing.is_empty() {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 const URL: &str = "s3://backups/prod";
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// A cluster and a bucket.
 struct World {

@@ -19,7 +19,7 @@ use tempfile::TempDir;
 static CLUSTER: Shared = Shared::new(Settings::default);
 
 const YEAR_2020_MS: i64 = 1_600_000_000_000;
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_MAX: Duration = Duration::from_secs(40);
 
 fn batch(offset: u64, kind: ValueKind, value: &[u8]) -> Batch {
     let mut builder = BatchBuilder::new();
@@ -66,7 +66,7 @@ async fn an_error_names_its_topic_and_the_other_topics_are_restored() {
     // Retention has run once a topic that was created later has lost a record.
     let later = Topic::create(&cluster, 1, "later", "rf=3&retention_ms=2000").await;
     later.publish(1, "expires").await;
-    eventually("retention has run", PATIENCE, async || {
+    eventually("retention has run", WAIT_MAX, async || {
         ensure!(records(&cluster, &later.name, 0).await.is_empty(), "not yet");
         Ok(())
     })
@@ -90,7 +90,7 @@ async fn a_restore_survives_being_killed_and_losing_its_leader_and_stores_nothin
     write_backup(dir.path(), &[("long", batches.clone())]);
     let restore = ["restore", dir.path().to_str().unwrap(), "-q"];
     let passed = async |offset: u64| {
-        eventually("the restore makes progress", PATIENCE, async || {
+        eventually("the restore makes progress", WAIT_MAX, async || {
             let partition =
                 &request(&cluster, 1, "GET /replicas/long", &Value::Null).await.json()["partitions"][0];
             let end = partition["log_end"].as_u64().filter(|end| *end > offset);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
-const PATIENCE: Duration = Duration::from_secs(40);
+const WAIT_MAX: Duration = Duration::from_secs(40);
 
 async fn cluster() -> Arc<Cluster> {
     Arc::new(Cluster::ready(Settings { kafka: true, ..Settings::default() }).await)
@@ -111,7 +111,7 @@ async fn records_keep_their_bytes_offsets_and_timestamps_in_both_protocols() {
             produce(&source, topic, 0, records).await;
         }
     }
-    eventually("retention and compaction have run", PATIENCE, async || {
+    eventually("retention and compaction have run", WAIT_MAX, async || {
         let starts = [partition(&source, "trimmed", 0).await, partition(&source, "expired", 0).await];
         ensure!(starts[0]["log_start"] == 4 && starts[1]["log_start"] == 5, "{starts:?}");
         for id in source.ids() {
@@ -231,7 +231,7 @@ async fn delayed_records_are_published_once_and_when_they_were_due() {
         let restored = done(&pubsub(&target, &["restore", saved, "-q", "-o", "json"]).await);
         assert!(restored["topics"][0]["delayed_records"].as_u64().unwrap() >= 1, "{restored}");
     }
-    let published = eventually("the delayed records are published", PATIENCE, async || {
+    let published = eventually("the delayed records are published", WAIT_MAX, async || {
         let all = [records(&target, "timed", 0).await, records(&target, "timed", 1).await].concat();
         ensure!(all.iter().any(|record| record["value"] == "second"), "{all:?} at {}", now_ms());
         Ok(all)
@@ -240,7 +240,7 @@ async fn delayed_records_are_published_once_and_when_they_were_due() {
     let values: Vec<_> = published.iter().map(|record| record["value"].as_str().unwrap()).collect();
     assert_eq!(values, ["delivered", "first", "second", "other"]);
     assert!(published[2]["ts_ms"].as_i64().unwrap() >= due_ms[0], "{published:?}");
-    let mut wave = eventually("the wave is delivered", PATIENCE, async || {
+    let mut wave = eventually("the wave is delivered", WAIT_MAX, async || {
         ensure!(call(&target, "GET /topics/wave/delayed?limit=0", Value::Null).await["count"] == 0);
         let all =
             futures::future::join_all((0..4).map(|partition| records(&target, "wave", partition))).await;

@@ -19,7 +19,7 @@ async fn has_plain_hash(cluster: &Cluster, id: u32, topic: &Topic, key: &str) ->
 }
 
 async fn repeat(topic: &Topic, via: u32, key: &str, content: &Content) -> (Value, bool) {
-    eventually("the publish is acknowledged", PATIENCE, async || {
+    eventually("the publish is acknowledged", WAIT_MAX, async || {
         let answer = send(topic, via, "", key, content).await;
         ensure!(answer.status == 200, "{answer}");
         Ok(result(answer.json()))
@@ -44,7 +44,7 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
                 cluster.kill9(leader);
             }
             let (key, record) = (number.to_string().parse().unwrap(), [NewRecord::json(&number).unwrap()]);
-            eventually("the publish is acknowledged", PATIENCE, async || {
+            eventually("the publish is acknowledged", WAIT_MAX, async || {
                 Ok(producer.publish_once(&key, &record).await?)
             })
             .await;
@@ -65,7 +65,7 @@ async fn keys_survive_a_killed_leader_a_new_storage_key_and_a_restart_of_all_bro
     }
     cluster.ids().into_iter().for_each(|id| cluster.restart(id));
     cluster.wait_ready().await;
-    eventually("every broker remembers every key", PATIENCE, async || {
+    eventually("every broker remembers every key", WAIT_MAX, async || {
         for id in cluster.ids() {
             let metrics = Http::new().get(&format!("{}/metrics", cluster.url(id))).await?.text();
             ensure!(metrics.contains("\npubsub_dedup_keys 81\n"), "broker {id}");
@@ -82,7 +82,7 @@ async fn repeat_completes_a_request_that_failed_in_one_partition(cluster: &Arc<C
     let topic = Topic::create(cluster, 1, "partial", "rf=2&min_isr=2&partitions=6&wait=ready").await;
     let content = body(&json!({"records": numbered(60)}));
     cluster.sigterm(3).await.unwrap();
-    eventually("the request is stored in part", PATIENCE, async || {
+    eventually("the request is stored in part", WAIT_MAX, async || {
         let answer = send(&topic, 1, "timeout_ms=1000", "a", &content).await;
         assert_ne!(answer.status, 200, "{answer}");
         ensure!(answer.json()["ambiguous"] == true, "{answer}");

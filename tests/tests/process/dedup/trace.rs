@@ -55,7 +55,7 @@ async fn the_context_survives_a_delay_a_retry_a_dead_letter_and_a_redrive() {
         Http::new().send(method, &format!("{}{path}", cluster.url(1)), body(&request)).await.unwrap()
     };
     let take = async || {
-        let job = eventually("the job is delivered", PATIENCE, async || {
+        let job = eventually("the job is delivered", WAIT_MAX, async || {
             let taken = call("POST", "/take", json!({"group_id": group, "timeout_ms": 1_000})).await;
             ensure!(taken.status == 200 && taken.json()["records"][0].is_object(), "{taken}");
             Ok(taken.json()["records"][0].take())
@@ -68,7 +68,7 @@ async fn the_context_survives_a_delay_a_retry_a_dead_letter_and_a_redrive() {
     let retry = json!({"group_id": group, "retry": [take().await], "delay_ms": 0});
     call("POST", "/ack", retry).await.expect(200);
     call("POST", "/ack", json!({"group_id": group, "dead": [take().await]})).await.expect(200);
-    eventually("the dead letter is redriven", PATIENCE, async || {
+    eventually("the dead letter is redriven", WAIT_MAX, async || {
         let answer = call("POST", &format!("/groups/{group}/redrive"), json!({})).await;
         ensure!(answer.status == 200 && answer.json()["redriven"] == 1, "{answer}");
         Ok(())

@@ -1,12 +1,12 @@
 //! Due times, counting, listing and cancelling, and delivery while brokers are killed.
 
-use super::{PATIENCE, all, value, wall_ms};
+use super::{WAIT_MAX, all, value, wall_ms};
 use anyhow::ensure;
 use futures::StreamExt;
 use pubsub_client::Client;
 use pubsub_client::producer::Due;
 use pubsub_client::record::NewRecord;
-use pubsub_core::limits::{LATER_CANCEL_MAX, LATER_DELAY_MS_MAX};
+use pubsub_core::limits::{DELAY_CANCEL_MAX, DELAY_MS_MAX};
 use pubsub_tests::cluster::await_condition::eventually;
 use pubsub_tests::cluster::process::binary;
 use pubsub_tests::cluster::shared::Shared;
@@ -52,7 +52,7 @@ async fn list(topic: &Topic, via: u32, limit: u32) -> Vec<Value> {
 }
 
 async fn await_count(topic: &Topic, via: u32, most: u64) {
-    eventually(&format!("at most {most} records are pending"), PATIENCE, async || {
+    eventually(&format!("at most {most} records are pending"), WAIT_MAX, async || {
         let response = Http::new().get(&topic.url(via, "delayed?limit=0")).await?;
         ensure!(response.json()["count"].as_u64().is_some_and(|count| count <= most), "{response}");
         Ok(())
@@ -88,7 +88,7 @@ async fn exactly_1500_of_1500_records_arrive_while_every_broker_is_killed() {
     }
     await_count(topic, 1, 1).await;
     // The leaders' ends: one replica could lack a duplicate that has just been committed.
-    let ends = eventually("the partitions' ends are known", PATIENCE, async || {
+    let ends = eventually("the partitions' ends are known", WAIT_MAX, async || {
         let url = format!("{}/admin/topics/{}?ends=true", cluster.url(1), topic.name);
         let described = Http::new().get(&url).await?.json();
         let partitions = described["partitions"].as_array().into_iter().flatten();
@@ -99,7 +99,7 @@ async fn exactly_1500_of_1500_records_arrive_while_every_broker_is_killed() {
     .await;
     assert_eq!(ends, Some(1_500));
     assert_eq!(numbers(topic, 16, 1_500).await, (0..1_500).collect::<Vec<_>>());
-    eventually("the id has survived", PATIENCE, async || {
+    eventually("the id has survived", WAIT_MAX, async || {
         let page = get(topic, 2, "").await.json();
         ensure!(page["records"][0]["id"] == kept.as_str(), "{page}");
         Ok(())
@@ -184,12 +184,12 @@ async fn more_records_are_cancelled_than_one_commit_takes() {
         entry = added.find(|it| it["topic"] == topic.name.as_str()).cloned().unwrap_or_default();
         cursor = page["next"].clone();
     }
-    for sequence in (0..LATER_CANCEL_MAX).step_by(1_000) {
+    for sequence in (0..DELAY_CANCEL_MAX).step_by(1_000) {
         let import = json!({"backup": "b", "sequence": sequence, "delayed": vec![&entry; 1_000]});
         Http::new().post_json(&topic.url(2, "import/delayed"), &import).await.unwrap().expect(200);
     }
     let id = entry["publish_id"].as_str().unwrap();
-    assert_eq!(delete(&topic, 3, &format!("/{id}")).await.expect(200)["cancelled"], LATER_CANCEL_MAX + 1);
+    assert_eq!(delete(&topic, 3, &format!("/{id}")).await.expect(200)["cancelled"], DELAY_CANCEL_MAX + 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,7 +207,7 @@ async fn records_for_one_time_arrive_in_order_and_a_past_time_is_due_at_once() {
     assert!(found[1..].iter().all(|(_, record)| record.ts_ms >= due_ms), "due at {due_ms}: {found:?}");
     for (query, names) in [
         (format!("{}", due_ms / 1_000), "milliseconds"),
-        (format!("{}", due_ms + HOUR_MS + LATER_DELAY_MS_MAX.cast_signed()), "30 days"),
+        (format!("{}", due_ms + HOUR_MS + DELAY_MS_MAX.cast_signed()), "30 days"),
         (format!("{due_ms}&delay_ms=0"), "not both"),
         (format!("{due_ms}&acks=leader"), "acks"),
     ] {

@@ -1,7 +1,7 @@
 //! With authentication and automatic creation of topics: SASL, and what `Metadata` does for each principal.
 
 use super::metadata::{INVALID_TOPIC, Metadata, UNKNOWN_TOPIC, Wanted, describe};
-use super::{PATIENCE, exchange, versions};
+use super::{WAIT_MAX, exchange, versions};
 use anyhow::ensure;
 use pubsub_client::peer_auth::PeerSecret;
 use pubsub_client::ticket;
@@ -86,12 +86,12 @@ async fn a_wrong_or_oversized_raw_sasl_message_closes_the_connection() {
     for message in ["\0any\0pst_wrong", ""] {
         let (mut kafka, _) = handshake(&cluster, 0, "PLAIN").await;
         send_raw(&mut kafka, message).await;
-        assert!(kafka.is_closed_within(PATIENCE).await);
+        assert!(kafka.is_closed_within(WAIT_MAX).await);
     }
     let (mut kafka, _) = handshake(&cluster, 0, "PLAIN").await;
     kafka.stream.write_u32(1 << 20).await.unwrap();
-    assert!(kafka.is_closed_within(PATIENCE).await);
-    eventually("the reasons are logged", PATIENCE, async || {
+    assert!(kafka.is_closed_within(WAIT_MAX).await);
+    eventually("the reasons are logged", WAIT_MAX, async || {
         let log = cluster.whole_log(1);
         ensure!(
             log.contains("closed: authentication failed")
@@ -124,7 +124,7 @@ async fn every_version_of_sasl_authenticate_accepts_both_mechanisms() {
 
 /// Asks for topics and allows their creation, until the broker has had time for at least one.
 async fn create(kafka: &mut Connection, v: i16, names: &[&str]) -> Metadata {
-    eventually("a topic is created", PATIENCE, async || {
+    eventually("a topic is created", WAIT_MAX, async || {
         let found = describe(kafka, v, Wanted { names, allows_creation: true, ..Wanted::default() }).await;
         ensure!(found.codes().contains(&0), "{found:?}");
         Ok(found)
@@ -164,7 +164,7 @@ async fn a_missing_topic_is_created_if_the_client_asks_for_that_and_may_manage_i
             "auto-one",
             &format!("outcome=\"{outcome}\""),
         ];
-        eventually("the creation is audited", PATIENCE, async || {
+        eventually("the creation is audited", WAIT_MAX, async || {
             ensure!(
                 cluster.whole_log(1).lines().any(|line| fields.iter().all(|field| line.contains(field))),
                 "{fields:?}"
@@ -183,7 +183,7 @@ async fn one_request_creates_at_most_a_hundred_topics_and_refused_names_do_not_c
     let names: Vec<String> = names.into_iter().flatten().collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     describe(&mut kafka, 12, Wanted { names: &names, allows_creation: true, ..Wanted::default() }).await;
-    let codes = eventually("the topics are created", PATIENCE, async || {
+    let codes = eventually("the topics are created", WAIT_MAX, async || {
         let codes =
             describe(&mut kafka, 12, Wanted { names: &names[101..], ..Wanted::default() }).await.codes();
         ensure!(codes[..100] == [0; 100], "{codes:?}");

@@ -1,6 +1,6 @@
 //! `Fetch`.
 
-use super::PATIENCE;
+use super::WAIT_MAX;
 use super::{
     CLUSTER, exchange, produce_at, read_partition, to_leader, versions, with_external_port, write_partition,
 };
@@ -126,7 +126,7 @@ async fn a_response_of_the_external_port_waits_for_its_minimum_size() {
     // Now the broker with the external port is a follower.
     let query = format!("rf=3&owner_id={}&wait=ready", topic.leader().await);
     let followed = Topic::create(&cluster, 1, "followed", &query).await;
-    eventually("the external port serves the topic", PATIENCE, async || {
+    eventually("the external port serves the topic", WAIT_MAX, async || {
         anyhow::ensure!(consumer.fetch(&followed.name, 0, 0).await?.0 == 0);
         Ok(())
     })

@@ -1,6 +1,6 @@
 //! `Metadata`.
 
-use super::{CLUSTER, PATIENCE, exchange, read_list, settings, versions};
+use super::{CLUSTER, WAIT_MAX, exchange, read_list, settings, versions};
 use anyhow::ensure;
 use pubsub_core::kafka::Api;
 use pubsub_core::kafka::codec::{Malformed, Reader};
@@ -154,7 +154,7 @@ async fn a_dead_broker_is_not_listed_and_its_replicas_are_offline_until_it_retur
     let topic = Topic::create(&cluster, 1, "offline", "rf=3").await;
     let mut kafka = Connection::open(cluster.place(1).kafka).await.unwrap();
     let mut expect = async |live: &[i32], offline: &[i32]| {
-        eventually("Metadata shows the live brokers", PATIENCE, async || {
+        eventually("Metadata shows the live brokers", WAIT_MAX, async || {
             let found = describe(&mut kafka, 12, Wanted { names: &[&topic.name], ..Wanted::default() }).await;
             let brokers: Vec<_> = live.iter().map(|id| (*id, Some("north".to_owned()))).collect();
             let (leader, reported) = &found.topics[0].partitions[0];

@@ -1,6 +1,6 @@
 //! `ListOffsets` and `OffsetForLeaderEpoch`.
 
-use super::{CLUSTER, PATIENCE, exchange, produce_at, read_partition, settings, to_leader, versions};
+use super::{CLUSTER, WAIT_MAX, exchange, produce_at, read_partition, settings, to_leader, versions};
 use super::{with_external_port, write_partition};
 use anyhow::ensure;
 use pubsub_core::kafka::Api;
@@ -185,7 +185,7 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     cluster.sigstop(stopped);
     kafka.send_produce(name, 0, 1, &encode(&[Record::of("1")], None)).await.unwrap();
     assert_eq!(kafka.produced().await.unwrap(), (0, 0));
-    eventually("the successor has the record and is elected", PATIENCE, async || {
+    eventually("the successor has the record and is elected", WAIT_MAX, async || {
         let replicas = topic.replicas(successor).await?;
         ensure!(replicas["partitions"][0]["log_end"] == 1, "{replicas}");
         let url = format!("{}/admin/topics/{name}/elect?broker_id={successor}", cluster.url(successor));
@@ -195,7 +195,7 @@ async fn a_new_leader_reports_no_end_until_it_knows_what_is_committed() {
     })
     .await;
 
-    let mut kafka = eventually("the broker leads in a new epoch", PATIENCE, async || {
+    let mut kafka = eventually("the broker leads in a new epoch", WAIT_MAX, async || {
         let mut kafka = Connection::open(cluster.place(successor).kafka).await?;
         let (code, ..) = list(&mut kafka, 7, name, EARLIEST).await;
         ensure!(code == 0, "error code {code}");

@@ -12,7 +12,7 @@ async fn produce(leader: &mut Admin, topic: &Topic, record: Record) -> i16 {
 }
 
 async fn await_offsets(leader: &mut Admin, topic: &Topic, from: i64, expected: &[i64]) {
-    eventually("the records that are left", PATIENCE, async || {
+    eventually("the records that are left", WAIT_MAX, async || {
         let left = leader.0.records(&topic.name, 0, from).await?;
         ensure!(left.iter().map(|fetched| fetched.offset).eq(expected.iter().copied()), "{left:?}");
         Ok(())
@@ -87,7 +87,7 @@ async fn compaction_follows_changes_of_its_settings_and_retention_waits_for_the_
     await_offsets(&mut leader, &topic, 0, &[3, 4]).await;
 
     assert_eq!(leader.edit(resource, &[(APPEND, "cleanup.policy", "delete")], false).await, 0);
-    eventually("retention deletes the records", PATIENCE, async || {
+    eventually("retention deletes the records", WAIT_MAX, async || {
         ensure!(leader.0.fetch(&topic.name, 0, 3).await?.0 == 1);
         Ok(())
     })

@@ -18,7 +18,7 @@ const READ: &str = "read_bytes_per_second";
 const SLOW: u64 = 100;
 
 async fn await_throttled(team: &Team, quota: &str, requests: u64) {
-    eventually("requests are throttled", PATIENCE, async || {
+    eventually("requests are throttled", WAIT_MAX, async || {
         let mut throttled = 0;
         for via in team.cluster.ids() {
             throttled += metric(team, via, "throttled_total", quota).await.unwrap();

@@ -1,6 +1,6 @@
 //! Dead letters and copies made with the CLI look like their originals in both protocols.
 
-use super::{CLUSTER, PATIENCE, json_records, kafka_records, produce, pubsub};
+use super::{CLUSTER, WAIT_MAX, json_records, kafka_records, produce, pubsub};
 use anyhow::ensure;
 use pubsub_core::limits::RECORD_BYTES_MAX;
 use pubsub_core::wire::client::NDJSON;
@@ -101,7 +101,7 @@ async fn assert_dead_lettered(with_large: bool) {
         http.post_json(&format!("{}/ack", cluster.url(1)), &ack).await.unwrap().expect(200);
         // One at a time keeps their order.
         let url = dead.url(1, &format!("records?from={offset}&wait_ms=15000"));
-        eventually("the dead letter", PATIENCE, async || {
+        eventually("the dead letter", WAIT_MAX, async || {
             let page = http.get(&url).await?.json();
             ensure!(
                 page["records"][0]["headers"]["dead-letter-offset"] == json!(offset.to_string()),

@@ -1,6 +1,6 @@
 //! Records of up to 10 MiB, in topics that raise `max_record_bytes`.
 
-use super::{CLUSTER, PATIENCE, json_records, kafka_records, produce, pubsub, to_leader};
+use super::{CLUSTER, WAIT_MAX, json_records, kafka_records, produce, pubsub, to_leader};
 use anyhow::ensure;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use pubsub_client::Client;
@@ -97,7 +97,7 @@ async fn the_largest_records_of_both_protocols_are_read_through_a_broker_without
     let fetched: Vec<_> = fetched.iter().map(|record| record.value.as_deref().unwrap()).collect();
     assert!(fetched[0] == serde_json::to_vec(&text).unwrap() && fetched[1..] == values[1..]);
     let mut stream = EventStream::open(&topic.url(via, "stream?from=2"), "").await.unwrap();
-    let streamed = stream.next_of("record", PATIENCE).await.unwrap().data;
+    let streamed = stream.next_of("record", WAIT_MAX).await.unwrap().data;
     assert!(streamed["value"] == text, "text from Kafka is a string");
 }
 
@@ -222,7 +222,7 @@ async fn large_records_reach_a_follower_that_was_down_and_survive_a_restart() {
     for (offset, value) in values.iter().enumerate() {
         let url =
             topic.url(follower, &format!("records?local=true&max_records=1&wait_ms=1000&from={offset}"));
-        let record = eventually("the follower serves its copy", PATIENCE, async || {
+        let record = eventually("the follower serves its copy", WAIT_MAX, async || {
             let record = Http::new().get(&url).await?.json()["records"][0].take();
             ensure!(!record.is_null(), "no record");
             Ok(record)
@@ -240,7 +240,7 @@ async fn compaction_keeps_the_newest_large_record_of_a_key() {
     publish(&topic, 1, raw(&kept).with("pubsub-key", "a")).await;
     produce(&cluster, &topic, &[keyed("b", &kept), keyed("c", &kept)]).await;
     let mut numbers = 0..;
-    let first = eventually("only the record that was not replaced is left", PATIENCE, async || {
+    let first = eventually("only the record that was not replaced is left", WAIT_MAX, async || {
         // A round starts once enough has been appended since the last one.
         let newer = binary(numbers.next().map_or(1, |number: usize| if number < 3 { 6 << 20 } else { 1 }));
         produce(&cluster, &topic, &[keyed("a", &newer), keyed("b", b"1")]).await;

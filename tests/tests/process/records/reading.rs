@@ -1,6 +1,6 @@
 //! Every reader reads what either protocol accepted.
 
-use super::{CLUSTER, PATIENCE, json_records, kafka_records, produce, pubsub, to_leader};
+use super::{CLUSTER, WAIT_MAX, json_records, kafka_records, produce, pubsub, to_leader};
 use anyhow::ensure;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -58,7 +58,7 @@ async fn a_large_kafka_batch_is_compacted_and_workers_get_what_is_left() {
         records.as_array().into_iter().flatten().map(|record| record["value"].clone()).collect()
     };
     for via in cluster.ids() {
-        eventually("the batch is compacted", PATIENCE, async || {
+        eventually("the batch is compacted", WAIT_MAX, async || {
             let page = Http::new().get(&topic.url(via, "records?from=0&max_records=5")).await?.json();
             ensure!(page["records"][0]["value"] == 5, "{page}");
             Ok(())
@@ -98,7 +98,7 @@ async fn kafka_values_that_json_parsers_or_batches_cannot_hold_reach_every_reade
     let mut stream = EventStream::open(&topic.url(2, "records?from=0"), "").await.unwrap();
     let mut streamed = Vec::new();
     for _ in &values {
-        streamed.push(stream.next_of("record", PATIENCE).await.unwrap().data);
+        streamed.push(stream.next_of("record", WAIT_MAX).await.unwrap().data);
     }
     assert_read("a stream", &streamed);
 

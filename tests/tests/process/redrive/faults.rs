@@ -1,6 +1,6 @@
 //! Each job returns once, although redrives overlap and brokers are killed.
 
-use super::{PATIENCE, Queue, values};
+use super::{Queue, WAIT_MAX, values};
 use anyhow::ensure;
 use pubsub_client::Client;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Repeats a redrive until it has covered this many dead letters, as an operator would.
 async fn redrive_until_done(queue: &Queue, count: u64) {
-    eventually("a redrive succeeds", PATIENCE, async || {
+    eventually("a redrive succeeds", WAIT_MAX, async || {
         let result = queue.admin.redrive(&queue.group, &queue.topic.name).await?;
         ensure!(result.redriven + result.already_redriven == count, "{result:?}");
         Ok(())
@@ -25,7 +25,7 @@ async fn await_record(queue: &Queue, partition: u32, offset: u64) {
     let url = queue
         .topic
         .url(1, &format!("records?partition={partition}&from={offset}&wait_ms=2000&max_records=1"));
-    eventually("the record is published", PATIENCE, async || {
+    eventually("the record is published", WAIT_MAX, async || {
         let page = Http::new().get(&url).await?;
         ensure!(page.json()["records"][0].is_object(), "{page}");
         Ok(())
@@ -74,7 +74,7 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
         ensure!(page.status == 200, "{page}");
         Ok(page.json())
     };
-    eventually("the online partition has its copy", PATIENCE, async || {
+    eventually("the online partition has its copy", WAIT_MAX, async || {
         assert_ne!(queue.send(1, &route, request.clone()).await?.status, 200);
         ensure!(page(1).await?["records"][0].is_object());
         Ok(())
@@ -82,7 +82,7 @@ async fn a_redrive_that_completes_another_counts_each_dead_letter_once() {
     .await;
     cluster.start_broker(3);
     cluster.wait_ready().await;
-    eventually("the other partition is online", PATIENCE, async || page(0).await).await;
+    eventually("the other partition is online", WAIT_MAX, async || page(0).await).await;
     assert_eq!(queue.redrive().await, (6, 0, 0));
 }
 

@@ -1,6 +1,6 @@
 //! Purging a topic, and what its readers and queues see afterwards.
 
-use super::{CLUSTER, PATIENCE, Queue, publish, values};
+use super::{CLUSTER, Queue, WAIT_MAX, publish, values};
 use anyhow::ensure;
 use pubsub_client::wire::purge::PurgeRequest;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -70,7 +70,7 @@ async fn a_purge_ends_open_jobs_and_frees_their_keys() {
     queue.call("POST /ack", retry).await;
 
     // No worker is waiting, so only the purge can inform the queue. It does not insist if the coordinator is slow.
-    let described = eventually("the queue has no open jobs", PATIENCE, async || {
+    let described = eventually("the queue has no open jobs", WAIT_MAX, async || {
         assert_eq!(purge(&queue, PurgeRequest::all()).await, [(0, 4)]);
         let described = queue.call(&format!("GET /groups/{}", queue.group), Value::Null).await;
         ensure!(described["partitions"][0]["committed"] == 3, "{described}");

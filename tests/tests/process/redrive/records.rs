@@ -1,6 +1,6 @@
 //! Which records a redrive copies, and that the copies are exact.
 
-use super::{CLUSTER, PATIENCE, Queue, publish, values};
+use super::{CLUSTER, Queue, WAIT_MAX, publish, values};
 use anyhow::ensure;
 use pubsub_client::wire::error::ErrorCode;
 use pubsub_core::limits::RECORD_BYTES_MAX;
@@ -18,7 +18,7 @@ async fn copies_are_exact_in_both_protocols_up_to_the_record_limit() {
     let queue = Queue::create(&cluster, "rf=2").await;
     let name = &queue.topic.name;
     let mut kafka = Connection::open(cluster.place(queue.topic.leader().await).kafka).await.unwrap();
-    eventually("the leader serves", PATIENCE, async || {
+    eventually("the leader serves", WAIT_MAX, async || {
         ensure!(kafka.fetch(name, 0, 0).await?.0 == 0);
         Ok(())
     })

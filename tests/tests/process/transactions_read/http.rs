@@ -1,6 +1,6 @@
 //! Polls, streams, work queues, offsets and lag.
 
-use super::{CLUSTER, Log, MIXED, PATIENCE, offsets};
+use super::{CLUSTER, Log, MIXED, WAIT_MAX, offsets};
 use anyhow::ensure;
 use pubsub_core::record::Batch;
 use pubsub_core::wire::client::{BATCH_MEDIA_TYPE, NDJSON};
@@ -49,7 +49,7 @@ impl Log {
     }
 
     async fn await_exported_lag(&self, group: &str, lag: u64) {
-        eventually("the lag is exported", PATIENCE, async || {
+        eventually("the lag is exported", WAIT_MAX, async || {
             let mut found = Vec::new();
             for url in self.cluster.urls() {
                 let (text, name) = (
@@ -114,12 +114,12 @@ async fn a_stream_gets_a_transaction_when_it_commits_and_reports_no_lag_after_it
     log.write(&mut producer, 12..13).await;
     let mut stream = EventStream::open(&log.topic.url(2, "stream?from=0"), "").await.unwrap();
     for offset in MIXED {
-        assert_eq!(stream.next_of("record", PATIENCE).await.unwrap().data["offset"], offset);
+        assert_eq!(stream.next_of("record", WAIT_MAX).await.unwrap().data["offset"], offset);
     }
     log.finish(&mut producer, false, 13).await;
     log.transact(&mut producer, 14..15, true).await;
-    assert_eq!(stream.next_of("record", PATIENCE).await.unwrap().data["offset"], 14);
-    let control = stream.next(PATIENCE).await.unwrap().unwrap();
+    assert_eq!(stream.next_of("record", WAIT_MAX).await.unwrap().data["offset"], 14);
+    let control = stream.next(WAIT_MAX).await.unwrap().unwrap();
     assert_eq!((control.kind.as_str(), &control.data["lag"]), ("control", &json!(0)));
 }
 
@@ -171,7 +171,7 @@ async fn workers_get_only_committed_jobs_and_a_queue_moves_past_the_rest() {
     assert_eq!(offsets(&taken), [12]);
     assert_eq!(log.group(1, &group).await["partitions"][0]["lag"], 1, "the marker is not a finished job");
     log.post("/ack", json!({"group_id": group, "dead": [taken["records"][0]["receipt"]]})).await;
-    eventually("the job is dead-lettered, and the marker passed", PATIENCE, async || {
+    eventually("the job is dead-lettered, and the marker passed", WAIT_MAX, async || {
         let described = log.group(1, &group).await;
         ensure!(described["partitions"][0]["committed"] == 13, "{described}");
         Ok(())

@@ -1,6 +1,6 @@
 //! `Fetch`, `ListOffsets` and `DeleteRecords`.
 
-use super::{CLUSTER, Log, PATIENCE, offsets, settings};
+use super::{CLUSTER, Log, WAIT_MAX, offsets, settings};
 use anyhow::ensure;
 use bytes::Bytes;
 use pubsub_core::kafka::Api;
@@ -106,7 +106,7 @@ async fn check_isolation(log: &Log, kafka: &mut Connection) {
         aborted: aborted.map(<[i64]>::to_vec),
         offsets: offsets.collect(),
     };
-    eventually("the replica has the marker", PATIENCE, async || {
+    eventually("the replica has the marker", WAIT_MAX, async || {
         let found = fetch(&mut Connection::open(kafka.stream.peer_addr()?).await?, topic, ALL).await?;
         ensure!(found.high_watermark == 16, "{found:?}");
         Ok(())

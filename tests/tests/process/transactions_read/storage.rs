@@ -1,7 +1,7 @@
 //! Compaction, retention, backups and the operator's tools.
 
 use super::kafka::{ALL, COMMITTED, fetch, list};
-use super::{CLUSTER, Log, MIXED, PATIENCE, offsets, record, settings};
+use super::{CLUSTER, Log, MIXED, WAIT_MAX, offsets, record, settings};
 use anyhow::ensure;
 use pubsub_tests::cluster::Cluster;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -33,7 +33,7 @@ impl Log {
 
     async fn await_records(&self, expected: &[u64]) {
         for via in self.cluster.ids() {
-            eventually("the replica has these records", PATIENCE, async || {
+            eventually("the replica has these records", WAIT_MAX, async || {
                 let page = Http::new().get(&self.topic.url(via, "records?from=0&local=true")).await?;
                 ensure!(page.status == 200 && offsets(&page.json()) == expected, "{page}");
                 Ok(())
@@ -91,7 +91,7 @@ async fn only_committed_records_replace_others_also_on_a_replica_that_copies_the
 async fn retention_deletes_a_log_that_has_only_aborted_records() {
     let log = Log::create(&*CLUSTER.get().await, "rf=3&retention_ms=1000").await;
     log.transact(&mut log.producer().await, 0..3, false).await;
-    eventually("the log is empty", PATIENCE, async || {
+    eventually("the log is empty", WAIT_MAX, async || {
         let start = list(&mut log.leader().await, &log.topic.name, COMMITTED, EARLIEST).await?;
         ensure!(start == 4, "it starts at {start}");
         Ok(())
@@ -151,7 +151,7 @@ async fn inspect_lists_no_markers_and_tells_which_records_are_committed() {
     log.write(&mut log.producer().await, 12..13).await;
     assert_eq!(log.topic.publish(1, 13).await, 13);
     let data = cluster.place(1).data;
-    eventually("the high watermark is stored", PATIENCE, async || {
+    eventually("the high watermark is stored", WAIT_MAX, async || {
         let dump = pubsub(
             &cluster,
             &["inspect", "--data", data.to_str().unwrap(), "--dump", "--topic", &log.topic.name],

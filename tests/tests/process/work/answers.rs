@@ -14,7 +14,7 @@ async fn a_partition_that_nobody_serves_is_not_called_empty_and_costs_no_record_
     begun.ack(leader, json!({"done": receipts(&first)})).await.expect(200);
     cluster.kill9(leader);
     for group in [&new, &begun] {
-        let told = eventually("a coordinator answers", PATIENCE, async || {
+        let told = eventually("a coordinator answers", WAIT_MAX, async || {
             let answer = group.send(via, "POST", "/take", json!({"timeout_ms": 0})).await;
             ensure!(answer.status == 200, "{answer}");
             Ok(answer.json())
@@ -54,7 +54,7 @@ async fn records_that_retention_deletes_before_they_end_are_counted_as_expired()
     let taken = group.take(1, 1, 10_000).await;
     topic.publish(1, "never taken").await;
     topic.publish(1, "kept").await;
-    eventually("old records are deleted", PATIENCE, async || {
+    eventually("old records are deleted", WAIT_MAX, async || {
         ensure!(topic.replicas(1).await?["partitions"][0]["log_start"] == 2);
         Ok(())
     })

@@ -11,7 +11,7 @@ async fn post(topic: &Topic, records: Value) {
 
 async fn admin(topic: &Topic, method: &str, query: &str, body: Value) -> Answer {
     let url = format!("{}/admin/topics/{}?{query}", topic.cluster.url(1), topic.name);
-    Http::default().try_send(method, &url, Content::json(body.to_string()), PATIENCE).await.unwrap()
+    Http::default().try_send(method, &url, Content::json(body.to_string()), WAIT_MAX).await.unwrap()
 }
 
 async fn recreate(topic: &Topic) {
@@ -23,7 +23,7 @@ async fn recreate(topic: &Topic) {
 async fn pubsub(cluster: &Cluster, arguments: &[&str]) -> Output {
     let mut command = tokio::process::Command::new(binary("pubsub"));
     command.args(arguments).env("PUBSUB_BROKERS", cluster.urls().join(",")).kill_on_drop(true);
-    tokio::time::timeout(PATIENCE, command.output()).await.unwrap().unwrap()
+    tokio::time::timeout(WAIT_MAX, command.output()).await.unwrap().unwrap()
 }
 
 impl Group<'_> {
@@ -208,7 +208,7 @@ async fn an_open_job_that_is_compacted_away_gets_a_dead_letter_and_frees_its_key
     group.ack(1, json!({"retry": [old[0]], "delay_ms": 3_600_000})).await.expect(200);
     post(&topic, jobs).await;
     for id in [1, 2, 3] {
-        eventually("the old jobs are compacted away", PATIENCE, async || {
+        eventually("the old jobs are compacted away", WAIT_MAX, async || {
             post(&topic, json!([{"key": "other", "value": 1}])).await;
             group.ack(1, json!({"renew": [old[1]]})).await.expect(200);
             let left = group.http.get(&topic.url(id, "records?partition=0&from=0")).await?.json();

@@ -26,7 +26,7 @@ impl Group<'_> {
     /// Returns what a worker receives that is already waiting when `wake` runs.
     async fn woken_by(&self, wake: impl Future<Output = ()>) -> Value {
         let (taken, ()) = tokio::join!(self.take(3, 10, 15_000), async {
-            eventually("the worker waits", PATIENCE, async || {
+            eventually("the worker waits", WAIT_MAX, async || {
                 ensure!(self.described().await["work"][0]["waiting_workers"] == 1);
                 Ok(())
             })
@@ -99,7 +99,7 @@ async fn a_group_is_limited_paused_and_resumed_and_its_lag_reaches_zero() {
     group.ack(3, json!({"done": receipts(&first)})).await.expect(200);
     let none = group.take(2, 10, 0).await;
     assert_eq!((offsets(&none).len(), &none["paused"]), (0, &json!(true)));
-    eventually("only the wanted jobs are left", PATIENCE, async || {
+    eventually("only the wanted jobs are left", WAIT_MAX, async || {
         ensure!(group.totals(3).await == json!([2, 0, true]));
         Ok(())
     })
@@ -145,7 +145,7 @@ async fn errors_and_settings_survive_kills_and_a_lost_partition_makes_the_lag_un
     assert_eq!(group.retry(2, json!([{"partition": 0, "offset": 7}])).await, 1);
     group.set(json!({"paused": true})).await;
     kill_all(&cluster).await;
-    eventually("the new coordinator exports the lag and the pause", PATIENCE, async || {
+    eventually("the new coordinator exports the lag and the pause", WAIT_MAX, async || {
         let mut metrics = String::new();
         for url in cluster.urls() {
             metrics += &group.http.get(&format!("{url}/metrics")).await?.text();

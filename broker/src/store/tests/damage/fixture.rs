@@ -218,7 +218,7 @@ pub(super) async fn answers(opened: &Opened) -> Answers {
     };
     let (_sender, views) = watch::channel(Replicas::new(0, config, opened.replicas.clone()).view(C).unwrap());
     for key in 0..=KEYS {
-        let until = tokio::time::Instant::now() + PATIENCE;
+        let until = tokio::time::Instant::now() + WAIT_MAX;
         answers.insert(
             format!("key {key}"),
             shown(store.find_key(C, &views, &key.to_le_bytes().into(), until).await),

@@ -3,8 +3,8 @@
 use super::*;
 use crate::control::image::{Image, PartitionEntry, TopicConfig, TopicEntry};
 use crate::group::work::{
-    Burial, Condition, Found, Hopeless, Look, Receipt, SettingsChange, Take, Verdicts, WorkRequest, Worked,
-    WorkingOn,
+    Condition, DeadLetter, DeadLetterOutcome, Found, Peek, Receipt, SettingsChange, Take, Verdicts,
+    WorkRequest, Worked, WorkingOn,
 };
 use crate::ids::{ClusterId, ControllerEpoch, LeaderEpoch, PartEpoch, TopicName};
 
@@ -28,9 +28,9 @@ struct Site {
     /// A partition without a leader.
     offline: Option<u32>,
     /// Looks that wait for a record.
-    waiting: Vec<Look>,
+    waiting: Vec<Peek>,
     published: u64,
-    dead: Vec<Hopeless>,
+    dead: Vec<DeadLetter>,
     reply: Option<Result<GroupReply, GroupError>>,
 }
 
@@ -124,16 +124,16 @@ impl Site {
     }
 
     /// Reads five records at most.
-    fn look(&self, look: &Look) -> Option<Found> {
-        if self.offline == Some(look.place.partition) || look.place.topic != self.topic {
+    fn peek(&self, peek: &Peek) -> Option<Found> {
+        if self.offline == Some(peek.place.partition) || peek.place.topic != self.topic {
             return None;
         }
-        let jobs = &self.partitions[usize::try_from(look.place.partition).unwrap()];
-        let mut found = Found { next: look.from, ..Found::default() };
-        for (offset, job) in (0..).zip(jobs).skip(usize::try_from(look.from).unwrap()).take(5) {
+        let jobs = &self.partitions[usize::try_from(peek.place.partition).unwrap()];
+        let mut found = Found { next: peek.from, ..Found::default() };
+        for (offset, job) in (0..).zip(jobs).skip(usize::try_from(peek.from).unwrap()).take(5) {
             found.next = offset + 1;
             found.times.push((offset, job.published_ms));
-            if job.key == 0 && !look.filter.is_empty() {
+            if job.key == 0 && !peek.filter.is_empty() {
                 found.filtered.push((offset, offset + 1));
             } else if !job.compacted {
                 found.records.push((offset, Some(job.key)));
@@ -154,10 +154,11 @@ impl Site {
                     }
                     Action::Confirm => inputs.push(SETTLED),
                     Action::Reply { result, .. } => self.reply = Some(result),
-                    Action::Look(look) => self.waiting.push(look),
-                    Action::Bury(hopeless) => {
-                        self.dead.push(hopeless.clone());
-                        inputs.push(Input::Buried { hopeless, burial: Burial::Done });
+                    Action::Peek(peek) => self.waiting.push(peek),
+                    Action::WriteDeadLetter(dead_letter) => {
+                        self.dead.push(dead_letter.clone());
+                        inputs
+                            .push(Input::DeadLetterWritten { dead_letter, outcome: DeadLetterOutcome::Done });
                     }
                     Action::Trim { .. } | Action::Reload | Action::Expired(_) | Action::WriteMarkers(_) => {
                         panic!("no append failed, and none was cut")
@@ -174,9 +175,9 @@ impl Site {
             if let Some(reply) = self.reply.take() {
                 return reply.unwrap();
             }
-            for look in std::mem::take(&mut self.waiting).into_iter().rev() {
-                let found = self.look(&look);
-                self.step(Input::Looked { look, found });
+            for peek in std::mem::take(&mut self.waiting).into_iter().rev() {
+                let found = self.peek(&peek);
+                self.step(Input::Peeked { peek, found });
             }
             self.now += 1;
             self.step(Input::Tick);

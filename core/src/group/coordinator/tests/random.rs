@@ -100,7 +100,7 @@ impl Life {
                     answer = result;
                     continue;
                 }
-                Action::Look(_) | Action::Bury(_) | Action::WriteMarkers(_) => {
+                Action::Peek(_) | Action::WriteDeadLetter(_) | Action::WriteMarkers(_) => {
                     return Err("nobody works".to_owned());
                 }
                 Action::Expired(_) => return Err("expiry is disabled".to_owned()),

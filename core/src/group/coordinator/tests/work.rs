@@ -5,8 +5,8 @@ mod control;
 
 use super::*;
 use crate::group::work::{
-    Burial, Condition, Found, Hopeless, Look, Receipt, Settings, SettingsChange, Take, Verdicts, WaitingFor,
-    WorkRequest, Worked,
+    Condition, DeadLetter, DeadLetterOutcome, Found, Peek, Receipt, Settings, SettingsChange, Take, Verdicts,
+    WaitingFor, WorkRequest, Worked,
 };
 use crate::ids::TopicPartition;
 use crate::rules::{Rules, Weakening};
@@ -39,7 +39,7 @@ struct Shop {
     settings: Settings,
     next: u64,
     /// The last look that waits for a record.
-    waiting: Option<Look>,
+    waiting: Option<Peek>,
     replies: BTreeMap<Ticket, Result<GroupReply, GroupError>>,
 }
 
@@ -97,24 +97,24 @@ impl Shop {
                     Action::Trim { to } => self.start = usize::try_from(to).unwrap(),
                     Action::Confirm => inputs.push(Input::Settled { sure: true, snapshot_at: None }),
                     Action::Reply { ticket, result } => drop(self.replies.insert(ticket, result)),
-                    Action::Look(look) => {
-                        let found = (self.calm || !self.rng.chance(10)).then(|| self.look(&look));
+                    Action::Peek(peek) => {
+                        let found = (self.calm || !self.rng.chance(10)).then(|| self.peek(&peek));
                         // A look that would wait is answered later, with nothing new.
-                        if found.as_ref().is_none_or(|found| look.wait_ms == 0 || found.next > look.from) {
-                            inputs.push(Input::Looked { look, found });
+                        if found.as_ref().is_none_or(|found| peek.wait_ms == 0 || found.next > peek.from) {
+                            inputs.push(Input::Peeked { peek, found });
                         } else {
-                            self.waiting = Some(look);
+                            self.waiting = Some(peek);
                         }
                     }
-                    Action::Bury(hopeless) => {
+                    Action::WriteDeadLetter(dead_letter) => {
                         let fails = !self.calm && self.rng.chance(30);
-                        let burial = if fails { Burial::Later } else { Burial::Done };
+                        let outcome = if fails { DeadLetterOutcome::Later } else { DeadLetterOutcome::Done };
                         if !fails {
-                            let Hopeless { offset, attempts, reason, .. } = &hopeless;
+                            let DeadLetter { offset, attempts, reason, .. } = &dead_letter;
                             self.dead.insert(*offset, (*attempts, reason.clone()));
                             self.end_of(*offset);
                         }
-                        inputs.push(Input::Buried { hopeless, burial });
+                        inputs.push(Input::DeadLetterWritten { dead_letter, outcome });
                     }
                     Action::Expired(_) | Action::WriteMarkers(_) => {
                         panic!("there is no expiry and no transaction")
@@ -133,10 +133,10 @@ impl Shop {
         }
     }
 
-    fn look(&self, look: &Look) -> Found {
+    fn peek(&self, peek: &Peek) -> Found {
         // Of several partitions, only the first two have records.
-        let end = if look.place.partition < 2 { u64::try_from(self.keys.len()).unwrap() } else { 0 };
-        let from = look.from;
+        let end = if peek.place.partition < 2 { u64::try_from(self.keys.len()).unwrap() } else { 0 };
+        let from = peek.from;
         let next = (from + if end > 100 { 2_000 } else { 7 }).min(end);
         let records =
             (from..next).map(|offset| (offset, self.keys[usize::try_from(offset).unwrap()])).collect();
@@ -503,8 +503,8 @@ fn who_only_waited_at_an_empty_topic_leaves_nothing_behind() {
     assert_eq!(shop.take(1).unwrap().taken, []);
     assert!(shop.groups.is_timed());
     // The look that still waits for a record ends.
-    let look = shop.waiting.take().unwrap();
-    shop.step(Input::Looked { look, found: Some(Found::default()) });
+    let peek = shop.waiting.take().unwrap();
+    shop.step(Input::Peeked { peek, found: Some(Found::default()) });
     shop.step(Input::Tick);
     assert!(!shop.groups.is_timed());
 }
@@ -515,8 +515,8 @@ fn what_the_log_says_of_a_group_is_not_forgotten_before_it_is_taken_back() {
     assert_eq!(shop.take(1).unwrap().taken, []);
     let place = TopicPartition { topic: TOPIC, partition: 0 };
     // Compaction left nothing of the first records, which are finished with that.
-    let look = shop.waiting.take().unwrap();
-    shop.step(Input::Looked { look, found: Some(Found { next: 5, ..Found::default() }) });
+    let peek = shop.waiting.take().unwrap();
+    shop.step(Input::Peeked { peek, found: Some(Found { next: 5, ..Found::default() }) });
     shop.step(Input::Tick);
     shop.request(commit(None, None, 9)).unwrap();
     shop.restart();

@@ -5,13 +5,13 @@ use crate::Mono;
 use crate::control::Ticket;
 use crate::group::queue::{Handed, KeyOrder, Queue, Terms};
 use crate::group::work::dead_letters::DeadLetterMode;
-use crate::group::work::{Look, Purpose, Receipt, Settings, WaitingFor, Worked};
+use crate::group::work::{Peek, Purpose, Receipt, Settings, WaitingFor, Worked};
 use crate::ids::TopicPartition;
 use crate::limits::WORK_WAIT_MS_MAX;
 use std::collections::{BTreeMap, VecDeque};
 
 /// How long a worker that does not wait is kept while nobody knows what there is, ms.
-const FIRST_LOOK_MS: u64 = 1_000;
+const FIRST_PEEK_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Topic {
@@ -45,7 +45,7 @@ impl Topic {
             *scans += 1;
             self.scan = *scans;
             self.order = KeyOrder::default();
-            self.queues.values_mut().for_each(Queue::look_anew);
+            self.queues.values_mut().for_each(Queue::reset_peek);
         }
         self.order.settle(&mut self.queues);
     }
@@ -138,8 +138,8 @@ impl Topic {
         if self.takers.iter().all(|taker| now < taker.until) {
             return;
         }
-        let unsure = self.queues.values().any(|queue| queue.looking && !queue.at_end);
-        let grace = if unsure { FIRST_LOOK_MS } else { 0 };
+        let unsure = self.queues.values().any(|queue| queue.is_peeking && !queue.at_end);
+        let grace = if unsure { FIRST_PEEK_MS } else { 0 };
         let (waiting_for, ack_wait_ms) = (Some(self.waiting_for()), self.settings.ack_wait_ms);
         let paused = self.settings.paused;
         self.takers.retain_mut(|taker| {
@@ -156,17 +156,17 @@ impl Topic {
     }
 
     /// Looks for more records where few are at hand; if groups hold too many, only where there are none.
-    pub(super) fn look(&mut self, (group, id): &Of, full: bool) -> Vec<Look> {
-        let mut looks = Vec::new();
+    pub(super) fn peek(&mut self, (group, id): &Of, full: bool) -> Vec<Peek> {
+        let mut peeks = Vec::new();
         for (partition, queue) in &mut self.queues {
             let wanted = !self.takers.is_empty() && (!full || !queue.has_more());
-            let Some(from) = queue.next_look().filter(|_| wanted) else {
+            let Some(from) = queue.next_peek().filter(|_| wanted) else {
                 // Nobody watches the end from now on.
-                queue.at_end &= queue.looking;
+                queue.at_end &= queue.is_peeking;
                 continue;
             };
-            queue.looking = true;
-            looks.push(Look {
+            queue.is_peeking = true;
+            peeks.push(Peek {
                 place: TopicPartition { topic: *id, partition: *partition },
                 from,
                 wait_ms: if queue.at_end { WORK_WAIT_MS_MAX } else { 0 },
@@ -177,14 +177,14 @@ impl Topic {
                 purpose: Purpose::Scan(self.scan),
             });
         }
-        looks
+        peeks
     }
 
     /// Checks, while workers wait, whether compaction has removed failed records that hold back their keys.
-    pub(super) fn probe(&mut self, now: Mono, (group, id): &Of) -> Vec<Look> {
+    pub(super) fn probe(&mut self, now: Mono, (group, id): &Of) -> Vec<Peek> {
         let queues = self.queues.iter_mut().filter(|_| !self.takers.is_empty());
-        let looks = queues.filter_map(|(partition, queue)| {
-            Some(Look {
+        let peeks = queues.filter_map(|(partition, queue)| {
+            Some(Peek {
                 place: TopicPartition { topic: *id, partition: *partition },
                 from: queue.next_probe(now)?,
                 wait_ms: 0,
@@ -195,7 +195,7 @@ impl Topic {
                 purpose: Purpose::Probe,
             })
         });
-        looks.collect()
+        peeks.collect()
     }
 
     /// Changes the settings, also for records that were found and not yet handed out.
@@ -212,7 +212,7 @@ impl Topic {
     pub(super) fn is_forgotten(&self) -> bool {
         self.takers.is_empty()
             && !self.configured
-            && self.queues.values().all(|queue| !queue.is_logged() && !queue.looking)
+            && self.queues.values().all(|queue| !queue.is_logged() && !queue.is_peeking)
     }
 
     pub(super) fn is_in_use(&self) -> bool {

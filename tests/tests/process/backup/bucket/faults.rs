@@ -1,6 +1,6 @@
 //! Kills, outages, damaged objects, and pruning beside a running backup.
 
-use super::{PATIENCE, World, call, done, failed, output};
+use super::{WAIT_MAX, World, call, done, failed, output};
 use anyhow::ensure;
 use object_store::ObjectStoreExt;
 use pubsub_core::access::Subject;
@@ -25,7 +25,7 @@ async fn a_killed_backup_is_resumed_even_after_pruning() {
     let (world, first, bytes) = world().await;
     let gate = Gate::start(&world.server, 4, Then::Hold).await;
     let mut backup = world.command(gate.address, "backup URL").spawn().unwrap();
-    eventually("the checkpoint has four new chunks", PATIENCE, async || {
+    eventually("the checkpoint has four new chunks", WAIT_MAX, async || {
         let runs = world.objects("runs").await;
         ensure!(runs.len() == 1);
         let checkpoint = String::from_utf8(world.get(&runs[0]).await)?;
@@ -54,7 +54,7 @@ async fn an_outage_fails_the_backup_and_leaves_the_previous_one_unless_it_ends_i
 
     let gate = Gate::start(&world.server, 1, Then::Fail).await;
     let backup = world.command(gate.address, "backup URL").spawn().unwrap();
-    eventually("the outage begins", PATIENCE, async || {
+    eventually("the outage begins", WAIT_MAX, async || {
         ensure!(gate.is_reached());
         Ok(())
     })
@@ -70,7 +70,7 @@ async fn pruning_spares_a_running_backup_the_last_one_and_foreign_objects() {
     world.put("prod/data/notes.txt", b"not ours".to_vec()).await;
     let gate = Gate::start(&world.server, 2, Then::Hold).await;
     let slow = world.command(gate.address, "backup URL").spawn().unwrap();
-    eventually("the slow backup waits", PATIENCE, async || {
+    eventually("the slow backup waits", WAIT_MAX, async || {
         ensure!(gate.is_reached());
         Ok(())
     })

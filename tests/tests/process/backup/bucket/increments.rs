@@ -1,6 +1,6 @@
 //! What a second backup uploads, and that it is right whatever happened to a partition since the first.
 
-use super::{PATIENCE, World, call, delayed, done, records};
+use super::{WAIT_MAX, World, call, delayed, done, records};
 use crate::backup::{pubsub, request};
 use anyhow::ensure;
 use pubsub_tests::cluster::await_condition::eventually;
@@ -24,7 +24,7 @@ async fn only_new_records_are_uploaded_also_after_trimming_and_recreating() {
     world.assert_restores("orders", 2).await;
 
     call(&world.cluster, "PATCH /admin/topics/orders", json!({"retention_bytes": 2 * RECORD})).await;
-    eventually("old records are deleted", PATIENCE, async || {
+    eventually("old records are deleted", WAIT_MAX, async || {
         let described = call(&world.cluster, "GET /replicas/orders", Value::Null).await;
         ensure!([0, 1].map(|at| described["partitions"][at]["log_start"].clone()) == [2, 1], "{described}");
         Ok(())
@@ -62,7 +62,7 @@ async fn a_key_whose_tombstone_came_and_went_between_backups_stays_deleted() {
     assert_eq!(world.back_up().await.1, 0);
     publish("gone", Value::Null).await;
     publish("last", json!(3)).await;
-    eventually("the key and its tombstone are removed", PATIENCE, async || {
+    eventually("the key and its tombstone are removed", WAIT_MAX, async || {
         let left = records(&world.cluster, "prices", 0).await;
         ensure!(left.len() == 2, "{left:?}");
         Ok(())
@@ -80,7 +80,7 @@ async fn records_that_an_unclean_election_replaced_are_replaced_in_the_backup() 
     let moves = json!({"moves": [{"partition": 0, "replicas": [2, 3]}]});
     call(cluster, "POST /admin/topics/orders/reassign", moves).await;
     let wait_for = async |leader: Option<u32>, isr: Value| {
-        eventually("the partition has settled", PATIENCE, async || {
+        eventually("the partition has settled", WAIT_MAX, async || {
             let described = request(cluster, 1, "GET /admin/topics/orders", &Value::Null).await.json();
             ensure!(described["leader"] == json!(leader) && described["isr"] == isr, "{described}");
             Ok(())
@@ -99,7 +99,7 @@ async fn records_that_an_unclean_election_replaced_are_replaced_in_the_backup() 
     // An unclean election changes only partitions without a leader.
     wait_for(None, json!([2])).await;
     let elect = "topic elect orders --partition 0 --broker-id 3 --unclean --yes-lose-records";
-    eventually("broker 3 is elected", PATIENCE, async || {
+    eventually("broker 3 is elected", WAIT_MAX, async || {
         let elected = pubsub(cluster, &elect.split(' ').collect::<Vec<_>>()).await;
         ensure!(elected.status.success(), "{elected:?}");
         Ok(())

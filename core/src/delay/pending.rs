@@ -3,9 +3,9 @@
 //! A publish is identified by its origin, the offset that it had first, so a move changes none of the other indexes.
 
 use super::listing::{Listed, Summary};
-use super::{Due, Place};
+use super::{DeliveryOrder, Due};
 use crate::ids::{Offset, TopicId, TopicPartition};
-use crate::limits::{BATCH_RECORDS_MAX, LATER_DELIVERY_BYTES_MAX, LATER_DELIVERY_REQUESTS_MAX};
+use crate::limits::{BATCH_RECORDS_MAX, DELAY_DELIVERY_BYTES_MAX, DELAY_DELIVERY_REQUESTS_MAX};
 use std::collections::{BTreeMap, BTreeSet};
 use uuid::Uuid;
 
@@ -24,7 +24,7 @@ pub(super) struct Held {
 }
 
 impl Held {
-    pub(super) fn place(&self) -> Place {
+    pub(super) fn place(&self) -> DeliveryOrder {
         (self.due, self.origin)
     }
 }
@@ -117,18 +117,18 @@ impl Pending {
     }
 
     /// Returns the current offsets of publishes, in their order.
-    pub(super) fn offsets(&self, places: &BTreeSet<Place>) -> Vec<Offset> {
+    pub(super) fn offsets(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
         places.iter().filter_map(|(_, origin)| Some(self.find(*origin)?.0)).collect()
     }
 
     /// As [`Pending::offsets`], but only as many as fit one delivery. The first one always does.
-    pub(super) fn group(&self, places: &BTreeSet<Place>) -> Vec<Offset> {
+    pub(super) fn group(&self, places: &BTreeSet<DeliveryOrder>) -> Vec<Offset> {
         let (mut offsets, mut bytes, mut records) = (Vec::new(), 0, 0);
         let found = places.iter().filter_map(|(_, origin)| self.find(*origin));
-        for (offset, held) in found.take(LATER_DELIVERY_REQUESTS_MAX) {
+        for (offset, held) in found.take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             records += held.records as usize;
-            if (bytes > LATER_DELIVERY_BYTES_MAX || records > BATCH_RECORDS_MAX) && !offsets.is_empty() {
+            if (bytes > DELAY_DELIVERY_BYTES_MAX || records > BATCH_RECORDS_MAX) && !offsets.is_empty() {
                 break;
             }
             offsets.push(offset);

@@ -7,9 +7,9 @@ use crate::store::Store;
 use bytes::Bytes;
 use pubsub_core::control::image::Image;
 use pubsub_core::group::work::dead_letters::{GROUP_HEADER, is_for_another_group};
-use pubsub_core::group::work::{Condition, Found, Look, hash_of_key};
+use pubsub_core::group::work::{Condition, Found, Peek, hash_of_key};
 use pubsub_core::ids::{BrokerId, Offset, TopicName};
-use pubsub_core::limits::{WORK_LOOK_BYTES, WORK_LOOK_RECORDS};
+use pubsub_core::limits::{WORK_PEEK_BYTES, WORK_PEEK_RECORDS};
 use pubsub_core::partition::Role;
 use pubsub_core::record::{Batch, Record};
 use pubsub_core::wire::link::Kind;
@@ -23,7 +23,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// A way to look at any partition's next records.
 #[derive(Clone)]
-pub(super) struct Looks {
+pub(super) struct PeekClient {
     pub(super) me: BrokerId,
     pub(super) control: ControlHandle,
     pub(super) replicas: ReplicasHandle,
@@ -31,16 +31,16 @@ pub(super) struct Looks {
     pub(super) questions: Links,
 }
 
-impl Looks {
+impl PeekClient {
     /// Asks the leader; `None` if nobody can tell now.
-    pub(super) async fn find(&self, look: &Look) -> Option<Found> {
+    pub(super) async fn find(&self, peek: &Peek) -> Option<Found> {
         let image = self.control.images.borrow().clone()?;
-        let leader = image.partition(look.place)?.leader?;
+        let leader = image.partition(peek.place)?.leader?;
         if leader == self.me {
-            return found_here(&self.replicas, &self.store, Some(image), look).await;
+            return found_here(&self.replicas, &self.store, Some(image), peek).await;
         }
-        let body = Bytes::from(serde_json::to_vec(look).expect("plain data"));
-        let within = Duration::from_millis(look.wait_ms) + GRACE;
+        let body = Bytes::from(serde_json::to_vec(peek).expect("plain data"));
+        let within = Duration::from_millis(peek.wait_ms) + GRACE;
         let answer = self.questions.ask(leader, Kind::Look, [body, Bytes::new()], within).await.ok()?;
         serde_json::from_slice(&answer).ok()?
     }
@@ -51,19 +51,19 @@ pub(crate) async fn found_here(
     replicas: &ReplicasHandle,
     store: &Store,
     image: Option<Arc<Image>>,
-    look: &Look,
+    peek: &Peek,
 ) -> Option<Found> {
-    let topic = image?.topics.get(&look.place.topic)?.name.clone();
-    let until = Instant::now() + Duration::from_millis(look.wait_ms);
-    let mut view = replicas.view(look.place)?;
+    let topic = image?.topics.get(&peek.place.topic)?.name.clone();
+    let until = Instant::now() + Duration::from_millis(peek.wait_ms);
+    let mut view = replicas.view(peek.place)?;
     loop {
         let seen = Some(view.borrow_and_update().clone()).filter(|seen| seen.role == Role::Leader)?;
         let (log_start, end, last_stable) = (seen.log_start, seen.visible_end(), seen.last_stable());
-        let from = look.from.max(log_start);
+        let from = peek.from.max(log_start);
         if from < end {
             // Thousands of groups may look at once. Whoever gets no turn in time asks again.
             let _turn = tokio::time::timeout_at(until + GRACE / 2, store.background_turn()).await.ok()?;
-            let batches = store.read_visible(look.place, &seen, from..end, WORK_LOOK_BYTES).await.ok()?;
+            let batches = store.read_visible(peek.place, &seen, from..end, WORK_PEEK_BYTES).await.ok()?;
             // What retention deleted meanwhile must not pass for what the filter left out.
             let (log_start, leader_epoch) = {
                 let now = view.borrow();
@@ -73,7 +73,7 @@ pub(crate) async fn found_here(
                 // The log may have been truncated.
                 return None;
             }
-            let mut found = Found { log_start, ..wanted(&batches, (from, end), look, &topic) };
+            let mut found = Found { log_start, ..wanted(&batches, (from, end), peek, &topic) };
             if !found.more || batches.is_empty() {
                 (found.next, found.more) = (last_stable, false);
             }
@@ -92,11 +92,11 @@ pub(crate) async fn found_here(
     }
 }
 
-fn wanted(batches: &[Batch], (from, end): (Offset, Offset), look: &Look, topic: &TopicName) -> Found {
+fn wanted(batches: &[Batch], (from, end): (Offset, Offset), peek: &Peek, topic: &TopicName) -> Found {
     let mut found = Found { next: from, ..Found::default() };
     for batch in batches {
         for record in batch.records().filter(|record| (from..end).contains(&record.offset)) {
-            if found.records.len() >= WORK_LOOK_RECORDS {
+            if found.records.len() >= WORK_PEEK_RECORDS {
                 found.more = true;
                 return found;
             }
@@ -105,12 +105,12 @@ fn wanted(batches: &[Batch], (from, end): (Offset, Offset), look: &Look, topic: 
             if found.times.last().is_none_or(|(_, newest)| *newest < published_ms) {
                 found.times.push((record.offset, published_ms));
             }
-            let headers = headers(&record, &look.filter);
-            if look.dead_letters.is_own()
-                && is_for_another_group(&headers, topic, &look.dead_letters_of, &look.group)
+            let headers = headers(&record, &peek.filter);
+            if peek.dead_letters.is_own()
+                && is_for_another_group(&headers, topic, &peek.dead_letters_of, &peek.group)
             {
                 extend(&mut found.skipped_dead_letters, record.offset);
-            } else if fits(&record, &headers, &look.filter) {
+            } else if fits(&record, &headers, &peek.filter) {
                 found.records.push((record.offset, record.key.map(hash_of_key)));
             } else {
                 extend(&mut found.filtered, record.offset);
@@ -168,9 +168,9 @@ mod tests {
         }
         let batch = builder.build(10, LeaderEpoch(1), 0).unwrap();
         let place = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: 0 };
-        let look = serde_json::json!({"place": place, "from": 10, "wait_ms": 0, "group": "mailers", "filter": filter});
-        let look = serde_json::from_value(look).unwrap();
-        let found = wanted(&[batch], (10, 16), &look, &"orders".try_into().unwrap());
+        let peek = serde_json::json!({"place": place, "from": 10, "wait_ms": 0, "group": "mailers", "filter": filter});
+        let peek = serde_json::from_value(peek).unwrap();
+        let found = wanted(&[batch], (10, 16), &peek, &"orders".try_into().unwrap());
         assert_eq!(found.skipped_dead_letters, [(14, 15)]);
         assert_eq!((found.next, found.more), (16, false));
         found.records.into_iter().map(|(offset, _)| offset).collect()

@@ -1,10 +1,10 @@
 //! A partition of the internal topic with its leader, and the topic that it delivers to.
 
 use crate::Mono;
+use crate::delay::delivery::batches;
+use crate::delay::records::{Claim, Schedule, Wait, Waiting, built, done, intents, moved, wait};
+use crate::delay::{Action, Cancelled, Delays, Outcome};
 use crate::ids::{At, Offset, TopicId, TopicPartition};
-use crate::later::delivery::batches;
-use crate::later::records::{Claim, Schedule, Wait, Waiting, built, done, intents, moved, wait};
-use crate::later::{Action, Cancelled, Later, Outcome};
 use crate::record::{Batch, BatchBuilder, Record, ValueKind};
 use crate::wire::admin::Partitioner;
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ pub(super) struct World {
     pub(super) now: Mono,
     /// The error of the wall clock.
     pub(super) wall_off: i64,
-    pub(super) later: Later,
+    pub(super) later: Delays,
     pub(super) flights: Vec<Flight>,
     pub(super) partitions: u32,
     /// The epoch and the record count of each producer's last batch in each partition.
@@ -109,7 +109,7 @@ impl World {
     /// Another broker leads.
     pub(super) fn restart(&mut self) {
         self.terms += 1;
-        (self.later, self.learned) = (Later::new(Uuid::from_u128(self.terms << 100)), 0);
+        (self.later, self.learned) = (Delays::new(Uuid::from_u128(self.terms << 100)), 0);
         self.flights.iter_mut().for_each(|flight| flight.is_orphan = true);
         self.learn(true);
     }

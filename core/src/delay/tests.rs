@@ -179,7 +179,7 @@ fn a_cancellation_takes_only_its_own_topic_and_id_and_stops_at_its_limit() {
     let mut world = World::new();
     let other = TopicPartition { topic: TopicId(Uuid::from_u128(8)), partition: 0 };
     world.store(&waiting(other, id(1), 10), &numbered([9_999]));
-    let most = u32::try_from(LATER_CANCEL_MAX).unwrap();
+    let most = u32::try_from(DELAY_CANCEL_MAX).unwrap();
     (0..most + 3).for_each(|number| world.publish(0, number, After(10)));
     let result = |records, more| Cancelled { records, more };
     assert_eq!(

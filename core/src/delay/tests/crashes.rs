@@ -1,9 +1,9 @@
 //! Random histories in which the leader is replaced between any two effects, and its requests still arrive later.
 
 use super::world::{TOPIC, World, filler, numbered, target};
+use crate::delay::Outcome;
+use crate::delay::records::{Schedule, Wait};
 use crate::ids::At;
-use crate::later::Outcome;
-use crate::later::records::{Schedule, Wait};
 use crate::record::Batch;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};

@@ -5,7 +5,7 @@
 //! Brokers ignore keys and fields that they do not know; release 0.2.0 knows neither intents nor ids.
 
 use crate::ids::{At, Offset, TopicId, TopicPartition};
-use crate::limits::{LATER_BATCH_BYTES_MAX, LATER_DELAY_MS_MAX, LATER_LARGE_BATCH_BYTES_MAX};
+use crate::limits::{DELAY_BATCH_BYTES_MAX, DELAY_LARGE_BATCH_BYTES_MAX, DELAY_MS_MAX};
 use crate::record::{Batch, BatchBuilder, BatchError, HEADER_BYTES, Record, ValueKind};
 use crate::wire::admin::Partitioner;
 use bytes::Bytes;
@@ -76,7 +76,7 @@ impl Wait {
             Schedule::After(delay_ms) => (None, delay_ms),
             Schedule::At { due_ms, now_ms } => {
                 let since_ms = now_ms.min(due_ms);
-                (Some(since_ms), due_ms.abs_diff(since_ms).min(LATER_DELAY_MS_MAX))
+                (Some(since_ms), due_ms.abs_diff(since_ms).min(DELAY_MS_MAX))
             }
         };
         Self {
@@ -221,7 +221,7 @@ pub fn push_wait(to: &mut BatchBuilder, wait: &Wait, records: &[u8]) {
 
 /// Returns the most bytes that a batch of delayed records may have.
 pub fn bytes_max(records: &Batch, allows_large: bool) -> usize {
-    if allows_large && records.count() == 1 { LATER_LARGE_BATCH_BYTES_MAX } else { LATER_BATCH_BYTES_MAX }
+    if allows_large && records.count() == 1 { DELAY_LARGE_BATCH_BYTES_MAX } else { DELAY_BATCH_BYTES_MAX }
 }
 
 /// Returns what has records wait; `None` if they are too large for that.
@@ -303,7 +303,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::ids::ControllerEpoch;
-    use crate::limits::{BATCH_BYTES_MAX, LATER_DELIVERY_REQUESTS_MAX};
+    use crate::limits::{BATCH_BYTES_MAX, DELAY_DELIVERY_REQUESTS_MAX};
 
     fn largest() -> Wait {
         Wait {
@@ -332,8 +332,8 @@ mod tests {
             builder.build(0, Default::default(), 0).unwrap()
         };
         let beside = records(0).bytes().len();
-        let (most, more) = (LATER_LARGE_BATCH_BYTES_MAX - beside, LATER_LARGE_BATCH_BYTES_MAX - beside + 1);
-        let ordinary = wait(&largest(), &records(LATER_BATCH_BYTES_MAX - beside)).unwrap();
+        let (most, more) = (DELAY_LARGE_BATCH_BYTES_MAX - beside, DELAY_LARGE_BATCH_BYTES_MAX - beside + 1);
+        let ordinary = wait(&largest(), &records(DELAY_BATCH_BYTES_MAX - beside)).unwrap();
         assert!(ordinary.bytes().len() <= BATCH_BYTES_MAX);
         let batch = wait(&largest(), &records(most)).unwrap();
         let record = batch.records().next().unwrap();
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn what_is_done_is_named_by_its_offsets() {
         let offsets: Vec<Offset> =
-            (0..LATER_DELIVERY_REQUESTS_MAX).map(|at| Offset::MAX - at as u64).collect();
+            (0..DELAY_DELIVERY_REQUESTS_MAX).map(|at| Offset::MAX - at as u64).collect();
         assert_eq!(Entry::of(&done(&offsets, None).records().next().unwrap()), Entry::Done(offsets));
         assert_eq!(Entry::of(&barrier().records().next().unwrap()), Entry::Other);
     }

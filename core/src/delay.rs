@@ -16,8 +16,8 @@ pub mod records;
 use crate::Mono;
 use crate::ids::{Offset, TopicId, TopicPartition};
 use crate::limits::{
-    LATER_CANCEL_MAX, LATER_DELAY_MS_MAX, LATER_DELIVERIES_MAX, LATER_DELIVERY_BYTES_MAX,
-    LATER_DELIVERY_REQUESTS_MAX, LATER_LOG_SPARE_BYTES, LATER_PARTITIONS,
+    DELAY_CANCEL_MAX, DELAY_DELIVERIES_MAX, DELAY_DELIVERY_BYTES_MAX, DELAY_DELIVERY_REQUESTS_MAX,
+    DELAY_LOG_SPARE_BYTES, DELAY_MS_MAX, DELAY_PARTITIONS,
 };
 use crate::record::{FRAME_BYTES, Record};
 use crate::wire::admin::Partitioner;
@@ -44,7 +44,7 @@ const CLOCK_NOISE_MS: u64 = 250;
 pub fn partition_of(to: TopicPartition) -> u32 {
     let mut key = to.topic.0.as_bytes().to_vec();
     key.extend(to.partition.to_le_bytes());
-    crate::wire::client::partition_of_key(&key, LATER_PARTITIONS)
+    crate::wire::client::partition_of_key(&key, DELAY_PARTITIONS)
 }
 
 /// How an [`Action::Deliver`] ended.
@@ -61,10 +61,10 @@ pub enum Outcome {
 /// What the shell must do.
 ///
 /// The shell appends only in its own leader epoch, and has the machine learn what it appended before it calls anything else. If
-/// the outcome of an append is unknown, it replaces the machine by one that replays the log. This also applies to [`Later::cancel`].
+/// the outcome of an append is unknown, it replaces the machine by one that replays the log. This also applies to [`Delays::cancel`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Publish [`delivery::batches`] of these records, log them as done, and call [`Later::finish`].
+    /// Publish [`delivery::batches`] of these records, log them as done, and call [`Delays::finish`].
     Deliver(Claim),
     /// Append [`records::intents`].
     Claim(Vec<Claim>),
@@ -79,34 +79,34 @@ pub enum Action {
 pub struct Cancelled {
     /// The number of records.
     pub records: u64,
-    /// Whether it stopped at [`LATER_CANCEL_MAX`], and must be repeated.
+    /// Whether it stopped at [`DELAY_CANCEL_MAX`], and must be repeated.
     pub more: bool,
 }
 
 /// When records are due, and their origin: the order of delivery.
-type Place = (Due, Offset);
+type DeliveryOrder = (Due, Offset);
 
 /// A partition for which records are due.
 #[derive(Debug, Default)]
 struct Lane {
     /// Those that no intent has claimed.
-    ready: BTreeSet<Place>,
+    ready: BTreeSet<DeliveryOrder>,
     /// Those that [`Lane::intent`] has claimed.
-    claimed: BTreeSet<Place>,
+    claimed: BTreeSet<DeliveryOrder>,
     /// The newest intent; `None` if it must be replaced.
     intent: Option<Intent>,
     /// Failures since the last success.
     failures: u32,
-    /// When it may continue, as in [`Later::turns`]; `None` during a delivery.
+    /// When it may continue, as in [`Delays::turns`]; `None` during a delivery.
     turn: Option<Mono>,
 }
 
 /// The state of one partition of the internal topic.
 #[derive(Debug, Default)]
-pub struct Later {
+pub struct Delays {
     pending: Pending,
     /// What is not due yet, or has become due since the last step.
-    coming: BTreeSet<Place>,
+    coming: BTreeSet<DeliveryOrder>,
     lanes: BTreeMap<TopicPartition, Lane>,
     /// Lanes without a delivery in flight, by when they may continue.
     turns: BTreeSet<(Mono, TopicPartition)>,
@@ -121,7 +121,7 @@ pub struct Later {
     log: Log,
 }
 
-impl Later {
+impl Delays {
     /// Creates the machine of a partition whose committed records are to be learned next. `seed` must be random.
     pub fn new(seed: Uuid) -> Self {
         Self { seed, ..Self::default() }
@@ -213,7 +213,7 @@ impl Later {
         let results = requests.iter().map(|(topic, id)| {
             let (mut result, before) = (Cancelled::default(), offsets.len());
             for (offset, held) in self.pending.matching(*topic, *id) {
-                if offsets.len() - before == LATER_CANCEL_MAX {
+                if offsets.len() - before == DELAY_CANCEL_MAX {
                     result.more = true;
                     break;
                 }
@@ -232,7 +232,7 @@ impl Later {
         self.wake(now);
         let (mut actions, mut claims) = (Vec::new(), Vec::new());
         let turns = self.turns.iter().take_while(|(turn, _)| *turn <= now);
-        let turns: Vec<_> = turns.take(LATER_DELIVERIES_MAX - self.in_flight).copied().collect();
+        let turns: Vec<_> = turns.take(DELAY_DELIVERIES_MAX - self.in_flight).copied().collect();
         for (turn, to) in turns {
             let Some(lane) = self.lanes.get_mut(&to) else { continue };
             if let Some(intent) = lane.intent.filter(|_| !lane.claimed.is_empty()) {
@@ -266,7 +266,7 @@ impl Later {
     pub fn deadline(&self) -> Option<Mono> {
         let coming = self.coming.first().map(|(due, _)| due.at());
         let turn =
-            self.turns.first().map(|(turn, _)| *turn).filter(|_| self.in_flight < LATER_DELIVERIES_MAX);
+            self.turns.first().map(|(turn, _)| *turn).filter(|_| self.in_flight < DELAY_DELIVERIES_MAX);
         coming.into_iter().chain(turn).min()
     }
 
@@ -322,16 +322,16 @@ impl Later {
     /// flight or a new claim names.
     fn moves(&self, claims: &[Claim]) -> Vec<Move> {
         let (mut moves, mut bytes) = (Vec::new(), 0);
-        if self.log.bytes <= 2 * self.pending.bytes() + LATER_LOG_SPARE_BYTES {
+        if self.log.bytes <= 2 * self.pending.bytes() + DELAY_LOG_SPARE_BYTES {
             return moves;
         }
         let named: BTreeSet<_> = claims.iter().flat_map(|claim| &claim.offsets).collect();
-        for (offset, held) in self.pending.by_offset().take(LATER_DELIVERY_REQUESTS_MAX) {
+        for (offset, held) in self.pending.by_offset().take(DELAY_DELIVERY_REQUESTS_MAX) {
             bytes += u64::from(held.bytes);
             let lane = self.claimed_in(&held);
             // A fenced intent is replaced first: without one, the moved records could be cancelled.
             let is_busy = lane.is_some_and(|lane| lane.turn.is_none() || lane.intent.is_none());
-            if is_busy || named.contains(&offset) || (bytes > LATER_DELIVERY_BYTES_MAX && !moves.is_empty()) {
+            if is_busy || named.contains(&offset) || (bytes > DELAY_DELIVERY_BYTES_MAX && !moves.is_empty()) {
                 break;
             }
             moves.push(Move { offset, origin: held.origin, intent: lane.and_then(|lane| lane.intent) });
@@ -356,7 +356,7 @@ fn due(now: Mono, left_ms: i64, inherited: bool, wait: &Wait) -> Due {
     let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
     let left_ms = match (wait.since_ms.is_some() && wait.instead_of.is_none(), inherited) {
         // They are due at a given time.
-        (true, _) => left_ms.min(signed(LATER_DELAY_MS_MAX)),
+        (true, _) => left_ms.min(signed(DELAY_MS_MAX)),
         (false, true) => left_ms.min(signed(wait.delay_ms)),
         (false, false) => signed(wait.delay_ms),
     };

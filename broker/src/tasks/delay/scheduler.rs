@@ -1,6 +1,6 @@
 //! Runs the machine of one partition of the internal topic while it is led here.
 
-use super::courier::Delivery;
+use super::delivery::Delivery;
 use crate::cluster::broker::Broker;
 use crate::cluster::delayed::{Led, QUESTIONS_MAX, Question, Shown};
 use crate::cluster::replicas::OnlyIf;
@@ -8,10 +8,10 @@ use crate::service::Service;
 use crate::service::delayed::read::{READ_BYTES, read};
 use crate::service::topics::Topic;
 use pubsub_core::Mono;
+use pubsub_core::delay::records::{Claim, Move, barrier, done, intents, moved};
+use pubsub_core::delay::{Action, Delays, Outcome};
 use pubsub_core::ids::{LeaderEpoch, Offset, TopicId, TopicPartition};
-use pubsub_core::later::records::{Claim, Move, barrier, done, intents, moved};
-use pubsub_core::later::{Action, Later, Outcome};
-use pubsub_core::limits::LATER_DELIVERIES_MAX;
+use pubsub_core::limits::DELAY_DELIVERIES_MAX;
 use pubsub_core::partition::{Acks, AppendError, ReplicaView, Role};
 use pubsub_core::record::Batch;
 use std::time::Duration;
@@ -30,13 +30,13 @@ const APPEND: Duration = Duration::from_secs(6);
 ///
 /// # Cancel safety
 /// Deliveries in flight continue.
-pub(super) async fn keep(service: Service, partition: TopicPartition, leader_epoch: LeaderEpoch) {
+pub(super) async fn schedule(service: Service, partition: TopicPartition, leader_epoch: LeaderEpoch) {
     // A new machine does not know which deliveries the previous one has in flight.
     let under_way = TaskTracker::new();
     under_way.close();
     loop {
-        if let Some(mut keeper) = Keeper::load(&service, (partition, leader_epoch), &under_way).await {
-            keeper.run().await;
+        if let Some(mut scheduler) = Scheduler::load(&service, (partition, leader_epoch), &under_way).await {
+            scheduler.run().await;
         }
         under_way.wait().await;
         tokio::time::sleep(AGAIN).await;
@@ -44,10 +44,10 @@ pub(super) async fn keep(service: Service, partition: TopicPartition, leader_epo
 }
 
 /// A method that returns `None` ends it: the term is over, or the log must be replayed.
-struct Keeper {
+struct Scheduler {
     service: Service,
     led: Led,
-    later: Later,
+    delays: Delays,
     view: watch::Receiver<ReplicaView>,
     /// Everything below was learned.
     learned: Offset,
@@ -61,7 +61,7 @@ struct Keeper {
     started: Instant,
 }
 
-impl Keeper {
+impl Scheduler {
     /// Replays a partition. As for groups, a barrier goes into the log first: once it is committed, so is everything that earlier
     /// leaders left, including their intents.
     async fn load(service: &Service, led: Led, under_way: &TaskTracker) -> Option<Self> {
@@ -69,13 +69,13 @@ impl Keeper {
         let mut view = service.cluster_layer().view(partition)?;
         let log_start = view.wait_for(|view| leads(view, leader_epoch)).await.ok()?.log_start;
         let end = append(service.cluster_layer(), led, barrier()).await.ok()?;
-        let (to_self, ended) = mpsc::channel(LATER_DELIVERIES_MAX);
+        let (to_self, ended) = mpsc::channel(DELAY_DELIVERIES_MAX);
         let term = CancellationToken::new();
         let (shown, questions) = service.cluster_layer().inner.delayed.show(led);
-        let mut keeper = Self {
+        let mut scheduler = Self {
             service: service.clone(),
             led,
-            later: Later::new(Uuid::new_v4()),
+            delays: Delays::new(Uuid::new_v4()),
             view,
             learned: log_start,
             under_way: under_way.clone(),
@@ -87,10 +87,10 @@ impl Keeper {
             questions,
             started: Instant::now(),
         };
-        keeper.learn(end, true).await?;
-        let waiting = keeper.later.pending().publishes();
+        scheduler.learn(end, true).await?;
+        let waiting = scheduler.delays.pending().publishes();
         tracing::debug!(%partition, %leader_epoch, waiting, "delayed records were loaded");
-        Some(keeper)
+        Some(scheduler)
     }
 
     fn now(&self) -> Mono {
@@ -107,12 +107,12 @@ impl Keeper {
             let now = self.now();
             for record in batches.iter().flat_map(Batch::records) {
                 if (self.learned..end).contains(&record.offset) {
-                    self.later.learn((now, wall_ms), inherited, &record);
+                    self.delays.learn((now, wall_ms), inherited, &record);
                 }
             }
             self.learned = batches.last()?.end_offset().min(end);
         }
-        self.shown.set(self.later.pending().publishes());
+        self.shown.set(self.delays.pending().publishes());
         Some(())
     }
 
@@ -124,7 +124,7 @@ impl Keeper {
             }
             // All of them, so that the next intents of their partitions share a commit.
             while let Ok((to, outcome)) = self.ended.try_recv() {
-                self.later.finish(self.now(), to, outcome);
+                self.delays.finish(self.now(), to, outcome);
             }
             self.learn(view.high_watermark, false).await?;
             let image = self.service.cluster_layer().image();
@@ -132,7 +132,7 @@ impl Keeper {
                 Topic::of(image.as_ref()?, id)
                     .map(|topic| (topic.partitions(), topic.entry.config.partitioner))
             };
-            let actions = self.later.step(self.now(), layout);
+            let actions = self.delays.step(self.now(), layout);
             for action in actions {
                 match action {
                     Action::Deliver(claim) => self.deliver(claim),
@@ -147,7 +147,7 @@ impl Keeper {
 
     /// Waits until the next step is needed.
     async fn wait(&mut self) -> Option<()> {
-        let due = self.later.deadline().map(|due| self.started + Duration::from_millis(due));
+        let due = self.delays.deadline().map(|due| self.started + Duration::from_millis(due));
         let is_due = async {
             match due {
                 Some(due) => tokio::time::sleep_until(due).await,
@@ -159,7 +159,7 @@ impl Keeper {
             changed = self.view.changed() => changed.ok(),
             ended = self.ended.recv() => {
                 let (to, outcome) = ended?;
-                self.later.finish(self.now(), to, outcome);
+                self.delays.finish(self.now(), to, outcome);
                 Some(())
             }
             _ = self.questions.recv_many(&mut questions, QUESTIONS_MAX) => self.respond(questions).await,
@@ -172,7 +172,7 @@ impl Keeper {
         // What was acknowledged before a question must count.
         let committed = self.view.borrow().high_watermark;
         self.learn(committed, false).await?;
-        let (pending, mut requests, mut replies) = (self.later.pending(), Vec::new(), Vec::new());
+        let (pending, mut requests, mut replies) = (self.delays.pending(), Vec::new(), Vec::new());
         for question in questions {
             match question {
                 Question::Count(topic, reply) => _ = reply.send(pending.publishes_for(topic)),
@@ -190,11 +190,11 @@ impl Keeper {
                 }
             }
         }
-        let (offsets, results) = self.later.cancel(&requests);
+        let (offsets, results) = self.delays.cancel(&requests);
         let committed = if offsets.is_empty() { Ok(()) } else { self.commit(done(&offsets, None)).await? };
         for (reply, result) in replies.into_iter().zip(results) {
             if committed.is_ok() {
-                self.service.cluster_layer().inner.metrics.later_cancelled.inc_by(result.records);
+                self.service.cluster_layer().inner.metrics.delayed_cancelled.inc_by(result.records);
             }
             _ = reply.send(committed.clone().map(|()| result));
         }

@@ -1,7 +1,7 @@
 //! The size of a partition of the internal topic, which decides when it is trimmed.
 
 use crate::ids::Offset;
-use crate::limits::LATER_CUT_BYTES;
+use crate::limits::DELAY_CUT_BYTES;
 use std::collections::VecDeque;
 
 /// Bytes of the log that are counted together.
@@ -37,7 +37,7 @@ impl Log {
             self.bytes -= bytes;
             self.idle += bytes;
         }
-        let enough = self.idle >= LATER_CUT_BYTES;
+        let enough = self.idle >= DELAY_CUT_BYTES;
         if enough {
             self.idle = 0;
         }

@@ -4,9 +4,9 @@ use crate::cluster::delayed::Led;
 use crate::service::Service;
 use crate::service::delayed::read::read;
 use crate::service::topics::Topic;
-use pubsub_core::later::Outcome;
-use pubsub_core::later::delivery::batches;
-use pubsub_core::later::records::{Claim, OFFSET_SPREAD, Stored, done};
+use pubsub_core::delay::Outcome;
+use pubsub_core::delay::delivery::batches;
+use pubsub_core::delay::records::{Claim, OFFSET_SPREAD, Stored, done};
 use pubsub_core::wire::error::ErrorCode;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
@@ -55,7 +55,7 @@ impl Delivery {
             if waiting.iter().all(|waiting| waiting.wait.known_at > image.at) {
                 return Err(Outcome::Failed);
             }
-            broker.inner.metrics.later_dropped.inc_by(records);
+            broker.inner.metrics.delayed_dropped.inc_by(records);
             tracing::info!(topic = %claim.to.topic, records, "delayed records were dropped: their topic is deleted");
             return Ok(None);
         };
@@ -78,7 +78,7 @@ impl Delivery {
                 offset = appended.base_offset;
             }
         }
-        broker.inner.metrics.later_published.inc_by(records);
+        broker.inner.metrics.delayed_published.inc_by(records);
         Ok(Some(Stored { topic: topic.id, offset }))
     }
 
